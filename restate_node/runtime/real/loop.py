@@ -164,8 +164,14 @@ class LoopWatchdog:
 
 
 def _stack_of(thread: int) -> str:
-    """Keeps no frame: the values in it may be large, and the next stall may be days away."""
-    frame = sys._current_frames().get(thread)  # pyright: ignore[reportPrivateUsage]
-    if frame is None:
+    """Keeps no frame: the values in it may be large, and the next stall may be days away. Reads no
+    source file: while the loop computes, that takes longer than most stalls.
+    """
+    innermost = sys._current_frames().get(thread)  # pyright: ignore[reportPrivateUsage]
+    if innermost is None:
         return ""
-    return "".join(traceback.format_stack(frame)[-STACK_FRAMES_MAX:])
+    calls = [
+        f'File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}\n'
+        for frame, line in traceback.walk_stack(innermost)
+    ]
+    return "".join(reversed(calls[:STACK_FRAMES_MAX]))
