@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -13,19 +12,14 @@ from time import monotonic
 
 import psutil
 
+from restate_node.runtime.real.front_address import free_port
+
 STOP_WITHIN_S = 8.0
 
 
 def free_ports(count: int) -> list[int]:
     """Free ports of the loopback address."""
-    probes = [socket.socket() for _ in range(count)]
-    try:
-        for probe in probes:
-            probe.bind(("127.0.0.1", 0))
-        return [int(probe.getsockname()[1]) for probe in probes]
-    finally:
-        for probe in probes:
-            probe.close()
+    return [free_port("127.0.0.1") for _ in range(count)]
 
 
 def start(arguments: Sequence[str], log: Path) -> subprocess.Popen[bytes]:

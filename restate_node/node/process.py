@@ -16,7 +16,7 @@ import re
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -79,6 +79,10 @@ STALL_WARNED_MS: Final = 1000
 because every busy machine has them. So are stalls during the start.
 """
 FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
+CLIENT_PORTS: Final = (
+    ("admin", TaskKind.ADMIN, admin_server),
+    ("ingress", TaskKind.INGRESS, ingress_server),
+)
 EXPECTED: Final = (
     BootError,
     CannotStart,
@@ -117,12 +121,11 @@ async def run_process(options: NodeOptions) -> int:
     node.tasks.spawn(TaskKind.BACKGROUND, "unused memory", returning)
     with ExitStack() as resources:
         sockets = _sockets(options, resources)
-        await _serve_edges(node, data_plane, addresses, sockets, security, watchdog)
+        await _serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         _stop_on_signals(node)
-        announcing = _announce(node, addresses, security.open_ports(addresses), serving)
-        reporter = node.tasks.spawn(TaskKind.BACKGROUND, "ready line", announcing)
+        opening = _serve_clients(node, addresses, sockets, security, serving)
+        node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
         cause = await node.run()
-        reporter.cancel()
     watchdog.stop()
     return _exit_code(cause, options.log_format)
 
@@ -176,7 +179,7 @@ def _services(options: NodeOptions) -> ServiceTransport | None:
         raise StartError(str(error)) from None
 
 
-async def _serve_edges(
+async def _serve_fabric_port(
     node: Node,
     data_plane: DataPlane,
     addresses: dict[str, ListenAddress],
@@ -211,40 +214,33 @@ async def _serve_edges(
         node.tasks.spawn(TaskKind.CONTROL_PLANE, "fabric port", front.run()),
     ]
     started = [control_plane.started.wait(), front.started.wait()]
-    if "admin" in addresses:
-        serving = _serve(
-            node,
-            partial(
-                admin_server,
-                node,
-                addresses["admin"],
-                sockets.get("admin"),
-                security.clients_port("admin"),
-            ),
-        )
-        node.tasks.spawn(TaskKind.ADMIN, "admin port", serving)
     if security.certificates is not None:
         refreshing = security.certificates.refresh()
         node.tasks.spawn(TaskKind.BACKGROUND, "certificates", refreshing)
-    if "ingress" in addresses:
-        serving = _serve(
-            node,
-            partial(
-                ingress_server,
-                node,
-                addresses["ingress"],
-                sockets.get("ingress"),
-                security.clients_port("ingress"),
-            ),
-        )
-        node.tasks.spawn(TaskKind.INGRESS, "ingress port", serving)
     await _first_failure_or_all(tasks, started)
 
 
-async def _serve(node: Node, server: Callable[[], HttpServer]) -> None:
-    """Open a port for clients when the node is ready. Earlier, it could only reject requests."""
+async def _serve_clients(
+    node: Node,
+    addresses: dict[str, ListenAddress],
+    sockets: Mapping[str, Path],
+    security: PortSecurity,
+    serving: asyncio.Event,
+) -> None:
+    """Open the ports for clients when the node is ready: earlier, they could only reject requests.
+    Log that the node is ready when they listen.
+    """
     await node.ready.until(bool)
-    await server().run()
+    servers: list[HttpServer] = []
+    for name, kind, build in CLIENT_PORTS:
+        if name in addresses:
+            server = build(node, addresses[name], sockets.get(name), security.clients_port(name))
+            node.tasks.spawn(kind, f"{name} port", server.run())
+            servers.append(server)
+    for server in servers:
+        await server.started.wait()
+    await _announce(node, addresses, security.open_ports(addresses))
+    serving.set()
 
 
 def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> list[NamedAddress]:
@@ -284,12 +280,8 @@ def _stop_on_signals(node: Node) -> None:
 
 
 async def _announce(
-    node: Node,
-    addresses: dict[str, ListenAddress],
-    open_ports: Sequence[str],
-    serving: asyncio.Event,
+    node: Node, addresses: dict[str, ListenAddress], open_ports: Sequence[str]
 ) -> None:
-    await node.ready.until(bool)
     if "admin" in addresses and not has_sql_packages():
         logger.info(HOW_TO_INSTALL_SQL)
     shown = {name: f"http://{address}" for name, address in addresses.items()}
@@ -310,7 +302,6 @@ async def _announce(
     led = sum(status.effective_mode is RunMode.LEADER for status in statuses)
     if statuses:
         logger.info("serving", partitions=len(statuses), led=led, **shown)
-    serving.set()
 
 
 async def _caught_up(node: Node) -> Sequence[ProcessorStatus]:

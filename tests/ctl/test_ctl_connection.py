@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import socket
 import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +20,7 @@ from restate_node.ctl.address import parse_address, parse_addresses
 from restate_node.ctl.connection import NOT_PROVISIONED, CallsFailed, Cluster
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
 from restate_node.ctl.link import NOT_A_NODE, Timeouts
+from restate_node.runtime.real.front_address import free_port
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.nodes import Role
 from restate_node.wire.pb import common_pb2
@@ -33,9 +33,7 @@ PATIENT = Timeouts(connect_ms=30_000)
 
 def dead_address() -> str:
     """An address that refuses connections."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"http://127.0.0.1:{probe.getsockname()[1]}/"
+    return f"http://127.0.0.1:{free_port('127.0.0.1')}/"
 
 
 def cluster(*addresses: str, single: bool = False, timeouts: Timeouts = QUICK) -> Cluster:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import urllib.error
@@ -26,6 +25,7 @@ from threading import Event
 from time import monotonic
 from typing import Any, Final, TypeVar
 
+from restate_node.runtime.real.front_address import free_port
 from tests.process.endpoint import counter_endpoint
 
 T = TypeVar("T")
@@ -261,14 +261,7 @@ def eventually(
 
 def free_ports(count: int) -> list[int]:
     """Free ports of the loopback address."""
-    probes = [socket.socket() for _ in range(count)]
-    try:
-        for probe in probes:
-            probe.bind((HOST, 0))
-        return [int(probe.getsockname()[1]) for probe in probes]
-    finally:
-        for probe in probes:
-            probe.close()
+    return [free_port(HOST) for _ in range(count)]
 
 
 def end(nodes: Sequence[NodeProcess]) -> None:

@@ -16,6 +16,7 @@ from tests.process.node_processes import (
     NodeProcess,
     clean_environment,
     end,
+    eventually,
     free_ports,
     run,
 )
@@ -103,6 +104,22 @@ def test_ports_in_use(tmp_path: Path, taken: str) -> None:
     assert "cannot listen" in line
     assert taken in line
     assert [path.name for path in tmp_path.iterdir()] == ["late.toml"]
+
+
+def test_a_port_that_is_taken_during_the_start(tmp_path: Path) -> None:
+    """Goal: a node logs that it is ready only if its ports listen. How: take its ingress port while
+    it waits for its cluster."""
+    node = NodeProcess(tmp_path, "late", ["auto-provision = false", "default-num-partitions = 1"])
+    try:
+        node.start()
+        eventually(lambda: "waiting for the cluster" in node.last_lines(), 60, "it waits", [node])
+        with socket.create_server((HOST, node.ingress_port)):
+            node.ctl("provision")
+            assert node.ended() == 1
+    finally:
+        end([node])
+    assert f"cannot listen on {HOST}:{node.ingress_port}" in node.last_lines()
+    assert " ready " not in node.log.read_text()
 
 
 def test_a_data_directory_that_is_a_file(tmp_path: Path) -> None:

@@ -86,7 +86,10 @@ class OperatedCluster:
             node.start()
         for node in founders:
             node.wait_ready()
-        return self.settle()
+        self.settle()
+        for node in founders:
+            assert node in self.alive(), f"{node.name} ended:\n{node.last_lines()}"
+        return self
 
     def settle(self) -> OperatedCluster:
         """Wait until every partition has a leader, its replicas no lag, and every log is open."""

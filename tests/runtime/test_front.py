@@ -19,7 +19,7 @@ from restate_node.runtime.real import listener
 from restate_node.runtime.real.control_plane.handlers import Page, UnaryHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane
 from restate_node.runtime.real.front import FRAME_MAGIC, Front, FrontOptions
-from restate_node.runtime.real.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.front_address import AddressUnusable, ListenAddress, free_port
 from restate_node.wire.pb import node_ctl_svc_pb2
 from restate_node.wire.pb.methods import NodeCtlSvc
 from tests.runtime.waiting import until
@@ -266,3 +266,11 @@ def test_a_used_port_is_explained(runner: asyncio.Runner) -> None:
 def test_addresses_as_text(address: ListenAddress, text: str) -> None:
     """Goal: addresses read as operators write them. Method: table."""
     assert str(address) == text
+
+
+def test_free_ports_differ_and_can_be_bound() -> None:
+    """Goal: two listeners never get the same port. Method: so many ports that the system would
+    repeat some if they were not reserved."""
+    ports = [free_port("127.0.0.1") for _ in range(500)]
+    assert len(set(ports)) == len(ports)
+    socket.create_server(("127.0.0.1", ports[0])).close()

@@ -10,10 +10,17 @@ class AddressUnusable(Exception):
     """The node cannot listen on this address. The message is one line that says what to change."""
 
 
-def free_port() -> int:
-    """A free port."""
-    with socket.create_server(("", 0)) as server:
-        return server.getsockname()[1]
+def free_port(host: str = "") -> int:
+    """A free port that the system gives to no other socket for about a minute.
+
+    The system may choose a released port again at once, even for the next call of this function.
+    So this leaves a closed connection on the port (TIME_WAIT). A listener can still bind it.
+    """
+    with socket.create_server((host, 0)) as server:
+        port = server.getsockname()[1]
+        with socket.create_connection((host or "127.0.0.1", port)):
+            server.accept()[0].close()
+        return port
 
 
 @dataclass(frozen=True, slots=True)
