@@ -24,6 +24,7 @@ class Format(IntEnum):
     32 MiB, up to `types.records.RECORD_BYTES_MAX`. `AttachInvocation.random_seed`. Large results
     lie beside the rows of their invocations (`protocol.partition.large_results`), and arguments of
     clients above 1 MiB come in pieces (`protocol.partition.argument_table`).
+    Calls have scopes and limit keys (`types.scopes`).
     """
 
 

@@ -4,6 +4,7 @@ The hash is XXH3 (64 bit, seed 0). A string is hashed as its UTF-8 bytes and one
 integer as eight little-endian bytes. This is a contract: other implementations on the same cluster
 must compute the same numbers.
 
+    any call in a scope           hash(scope)
     object or workflow key        hash(key)
     service + idempotency key     hash(service, "unscoped/service", hash(idempotency key) % 512)
     service, nothing else         hash(service, "unscoped/service", bucket)
@@ -21,9 +22,14 @@ SERVICE_BUCKETS = 512
 _UNSCOPED_SERVICE = "unscoped/service"
 
 
-def partition_key_of_key(key: str) -> int:
+def partition_key_of_scope(scope: str) -> int:
+    """The partition key of all calls, objects and workflows in a scope."""
+    return _hash(scope)
+
+
+def partition_key_of_key(key: str, scope: str | None = None) -> int:
     """The partition key of a virtual object or a workflow. Independent of the service name."""
-    return _hash(key)
+    return _hash(key) if scope is None else partition_key_of_scope(scope)
 
 
 def partition_key_of_idempotency_key(service: str, idempotency_key: str) -> int:

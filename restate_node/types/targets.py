@@ -15,7 +15,7 @@ from enum import Enum, IntEnum
 
 import msgspec
 
-from restate_node.types import partition_keys
+from restate_node.types import partition_keys, textual_ids
 
 
 class ServiceType(Enum):
@@ -78,6 +78,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     service: str
     handler: str
     key: str = ""
+    scope: str | None = None
+    """See `types.scopes`. Since format 2."""
 
     def __str__(self) -> str:
         if self.kind.is_keyed:
@@ -86,10 +88,23 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     def partition_key(self, idempotency_key: str | None, bucket: int) -> int:
         """The partition key of a call. `bucket` is a random number of the caller. It matters only
-        for unkeyed calls without an idempotency key.
+        for unkeyed calls without a scope and an idempotency key.
         """
+        if self.scope is not None:
+            return partition_keys.partition_key_of_scope(self.scope)
         if self.kind.is_keyed:
             return partition_keys.partition_key_of_key(self.key)
         if idempotency_key:
             return partition_keys.partition_key_of_idempotency_key(self.service, idempotency_key)
         return partition_keys.partition_key_of_bucket(self.service, bucket)
+
+    def known_uuid(self, idempotency_key: str | None) -> int | None:
+        """The uuid of a call, if it follows from the keys. Otherwise the caller draws one."""
+        if self.kind is TargetKind.WORKFLOW_RUN:
+            return textual_ids.workflow_uuid(self.service, self.key, self.scope)
+        if idempotency_key is None:
+            return None
+        key = self.key if self.kind.is_keyed else None
+        return textual_ids.idempotent_uuid(
+            self.service, self.handler, idempotency_key, key, self.scope
+        )

@@ -89,21 +89,25 @@ def fingerprint_text(fingerprint: int) -> str:
     return _encode(fingerprint, _U64_BYTES, _U64_CHARACTERS)
 
 
-def workflow_uuid(service: str, key: str) -> int:
+def workflow_uuid(service: str, key: str, scope: str | None = None) -> int:
     """The uuid of a workflow run. It depends on service and key, because a workflow runs once per
     key.
     """
-    return _digest("wf", service, key)
+    return _digest(scope, "wf", service, key)
 
 
 def idempotent_uuid(
-    service: str, handler: str, idempotency_key: str, object_key: str | None = None
+    service: str,
+    handler: str,
+    idempotency_key: str,
+    object_key: str | None = None,
+    scope: str | None = None,
 ) -> int:
     """The uuid of a call with an idempotency key. Equal calls have the same uuid, so they are one
     invocation.
     """
     keyed = () if object_key is None else (object_key,)
-    return _digest("ik", service, *keyed, handler, idempotency_key)
+    return _digest(scope, "ik", service, *keyed, handler, idempotency_key)
 
 
 def digest_of(*parts: bytes) -> int:
@@ -112,7 +116,9 @@ def digest_of(*parts: bytes) -> int:
     return int.from_bytes(digest[:_U128_BYTES], "big")
 
 
-def _digest(*parts: str) -> int:
+def _digest(scope: str | None, *parts: str) -> int:
+    if scope is not None:
+        parts = ("scope", scope, *parts)
     return digest_of(*(part.encode() for part in parts))
 
 

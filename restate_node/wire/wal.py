@@ -64,7 +64,8 @@ _decoder = msgspec.msgpack.Decoder(Envelope)
 def encode_record(envelope: Envelope, known: int = Format.FIRST) -> tuple[bytes, ...]:
     """The parts of the record to append; all members of the cluster know the format `known`."""
     assert 0 <= envelope.partition_key <= _KEY_MAX, "a partition key has 64 bits"
-    command, written = envelope.command, _FIRST
+    command = envelope.command
+    written = _SECOND if _is_new(command) else _FIRST
     if isinstance(command, Invoke):
         value = command.invocation.argument
         if len(value) > LARGE_BYTES:
@@ -73,20 +74,21 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> tuple[bytes,
     elif isinstance(command, AttemptProgress):
         entries = command.entries
         if len(entries) == 1 and len(value := entries[0].payload) > LARGE_BYTES:
-            written = _SECOND if known >= Format.SECOND else _FIRST
+            written = _SECOND if known >= Format.SECOND else written
             hollow = replace(command, entries=(replace(entries[0], payload=_HOLE),))
             return (written, *_around(value, replace(envelope, command=hollow)))
     payload = _encoder.encode(envelope)
     is_large_report = isinstance(command, AttemptProgress) and len(payload) > LARGE_BYTES
-    if _is_new(command) or (is_large_report and known >= Format.SECOND):
+    if is_large_report and known >= Format.SECOND:
         written = _SECOND
     return written, payload
 
 
 def _is_new(command: Command) -> bool:
     """Whether format 1 does not know it."""
-    in_pieces = isinstance(command, Invoke) and command.invocation.pieces > 0
-    return in_pieces or isinstance(command, PatchStateInTurn | ArgumentPiece)
+    if isinstance(command, Invoke):
+        return command.invocation.pieces > 0 or command.invocation.target.scope is not None
+    return isinstance(command, PatchStateInTurn | ArgumentPiece)
 
 
 def _around(value: bytes, hollow: Envelope) -> tuple[bytes, ...]:

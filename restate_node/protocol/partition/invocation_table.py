@@ -98,6 +98,8 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     """From its Output entry on; final once the stage is COMPLETED."""
     waiters: tuple[Waiter, ...] = ()
     told: int = 0
+    limit_key: str | None = None
+    """Only with a scope in the target (`types.scopes`). Since format 2."""
 
     def with_(self, **changes: Any) -> InvocationRecord:
         """The same with other fields."""

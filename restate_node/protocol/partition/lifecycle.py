@@ -67,7 +67,7 @@ the same id, and must not start the invocation again.
 def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwner:
     """The object or workflow whose state, lock and promises the invocation uses."""
     target = record.target
-    return StateOwner(partition_key_of_id(invocation), target.service, target.key)
+    return StateOwner(partition_key_of_id(invocation), target.service, target.key, target.scope)
 
 
 def update(

@@ -26,12 +26,15 @@
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 
-`owner` is partition key u64 | service | key, `invocation` is partition key u64 | uuid (16 bytes).
+`owner` is hash of the key u64 | service | key, `invocation` is partition key u64 | uuid (16 bytes).
 The modules `…_table` read and write the rows of invocations; records are msgpack.
 
 Numbers are big-endian, so rows lie in their order. A service and a key are written with their
 length (u32) in front: the entries of one object lie together, and no object's keys can begin with
 those of another.
+
+Outside of scopes, the hash of a key is its partition key. In a scope, `service` continues with 0xff
+and the scope. So one seek finds the objects with a given key in all scopes of a partition.
 
 These rows are the whole state of a partition: replicas that have applied the same records have the
 same rows. Only rows that begin with `x` belong to one replica, and describe how it stores the
@@ -52,6 +55,7 @@ from restate_node.types.data_format import Format
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
 from restate_node.types.offsets import Lsn
+from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.wal import AnnouncedReplicas
 
 FIRST_KEY: Final = b""
@@ -77,6 +81,8 @@ _SELF, _PARTITION, _INGRESS = b"\x00", b"\x01", b"\x02"
 
 _U64: Final = struct.Struct(">Q")
 _U64_PAIR: Final = struct.Struct(">QQ")
+_IN_SCOPE: Final = b"\xff"
+"""No UTF-8 text contains it."""
 _LENGTH: Final = struct.Struct(">I")
 _encoder = msgspec.msgpack.Encoder()
 
@@ -265,6 +271,7 @@ class StateOwner:
     partition_key: int
     service: str
     key: str
+    scope: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,27 +310,34 @@ def read_state(tables: TableReader, owner: StateOwner, name: str) -> bytes | Non
 def owner_prefix(kind: bytes, owner: StateOwner) -> bytes:
     """What the keys of an owner's rows begin with."""
     service, key = owner.service.encode(), owner.key.encode()
-    parts = (_U64.pack(owner.partition_key), _LENGTH.pack(len(service)), service)
+    key_hash = owner.partition_key
+    if owner.scope is not None:
+        key_hash = partition_key_of_key(owner.key)
+        service += _IN_SCOPE + owner.scope.encode()
+    parts = (_U64.pack(key_hash), _LENGTH.pack(len(service)), service)
     return b"".join((kind, *parts, _LENGTH.pack(len(key)), key))
 
 
 def owner_in(key: bytes) -> tuple[StateOwner, int]:
     """The owner in a key, and where it ends there."""
     try:
-        partition_key = _U64.unpack_from(key, KIND_BYTES)[0]
+        key_hash = _U64.unpack_from(key, KIND_BYTES)[0]
         service, position = _sized(key, KIND_BYTES + _U64.size)
         object_key, position = _sized(key, position)
     except struct.error:
         raise CorruptTable(f"malformed key {key.hex()}") from None
-    return StateOwner(partition_key, service, object_key), position
+    service, _, raw_scope = service.partition(_IN_SCOPE)
+    scope = _text(raw_scope) or None
+    partition_key = key_hash if scope is None else partition_key_of_scope(scope)
+    return StateOwner(partition_key, _text(service), _text(object_key), scope), position
 
 
-def _sized(key: bytes, position: int) -> tuple[str, int]:
+def _sized(key: bytes, position: int) -> tuple[bytes, int]:
     start = position + _LENGTH.size
     stop = start + _LENGTH.unpack_from(key, position)[0]
     if stop > len(key):
         raise CorruptTable(f"malformed key {key.hex()}")
-    return _text(key[start:stop]), stop
+    return key[start:stop], stop
 
 
 def _text(raw: bytes) -> str:

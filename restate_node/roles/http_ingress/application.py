@@ -77,6 +77,7 @@ from restate_node.types.invocations import (
 )
 from restate_node.types.journal import SignalIndex
 from restate_node.types.schema import HandlerDefaults, OutputRules, ResolvedHandler, Schema
+from restate_node.types.scopes import NOT_UPGRADED, BadScope
 from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.types.timestamps import moment_text
 from restate_node.wire.awakeable_ids import parse_awakeable_id
@@ -159,6 +160,8 @@ class Ingress:
             return refusal(refused)
         except BadPath as bad:
             return refusal(Refused(bad.status, str(bad)))
+        except BadScope as bad:
+            return refusal(Refused(400, str(bad)))
         except ClientLeft:
             raise
         except Exception:
@@ -208,6 +211,9 @@ class Ingress:
             raise Refused(
                 400, "a delay needs a send: add /send to the path, or leave out the delay"
             )
+        limit_key = request.limit_key(path.scope)
+        if path.scope is not None and not self._client.has_scopes:
+            raise Refused(503, NOT_UPGRADED)
 
         async def invocation() -> Invocation:
             """Create the invocation. No other reference to a large body is kept, so that its memory
@@ -217,7 +223,16 @@ class Ingress:
             beginning = await body.read(self._client.piece_bytes)
             check_input(handler.input, request.content_type, beginning)
             headers = request.passed_on()
-            wanted = CallRequest(handler, path.key, beginning, headers, idempotency_key, delay_ms)
+            wanted = CallRequest(
+                handler,
+                path.key,
+                beginning,
+                headers,
+                idempotency_key,
+                delay_ms,
+                path.scope,
+                limit_key,
+            )
             created = self._client.invocation(wanted)
             _check_room(self._client.no_room(created))
             if body.is_complete:
@@ -323,10 +338,10 @@ class Ingress:
         match name:
             case bytes() as invocation:
                 return RawInvocationId(invocation)
-            case WorkflowRun(service, key):
-                known = known_id(workflow_target(service, key), None)
+            case WorkflowRun(service, key, scope):
+                known = known_id(workflow_target(service, key, scope), None)
             case IdempotentCall() as call:
-                target = idempotent_target(call.service, call.handler, call.key)
+                target = idempotent_target(call.service, call.handler, call.key, call.scope)
                 known = known_id(target, call.idempotency_key)
             case _:
                 assert_never(name)

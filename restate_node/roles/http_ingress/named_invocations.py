@@ -3,12 +3,11 @@
     POST /restate/lookup | /restate/attach | /restate/output
 
     {"target": "invocation", "invocationId": "inv_1…"}
-    {"target": "idempotentInvocation", "service", "handler", "key"?, "idempotencyKey"}
-    {"target": "workflow", "workflowName", "workflowKey"}
+    {"target": "idempotentInvocation", "service", "handler", "key"?, "idempotencyKey", "scope"?}
+    {"target": "workflow", "workflowName", "workflowKey", "scope"?}
 
-This is for clients whose keys are too long or complex for a path. Unknown fields are ignored, so
-that requests of newer clients work. A scope is rejected, because it would refer to another
-invocation.
+This is for invocations in a scope, and for keys that are too long or complex for a path. Unknown
+fields are ignored, so that requests of newer clients work.
 """
 
 from __future__ import annotations
@@ -25,6 +24,7 @@ from restate_node.roles.http_ingress.paths import (
     invocation_of_text,
 )
 from restate_node.types.decoding import UNDECODABLE, utf8_json
+from restate_node.types.scopes import parse_scope
 
 
 class _Named(msgspec.Struct, tag_field="target", rename="camel"):
@@ -52,17 +52,16 @@ _decoder: msgspec.json.Decoder[_Body] = msgspec.json.Decoder(_Body)
 
 
 def parse_invocation_name(body: bytes) -> InvocationName:
-    """Parse the body. Raises Refused if it names no invocation, BadPath if the id is invalid."""
+    """Parse the body. Raises Refused if it names no invocation, and BadPath or BadScope."""
     try:
         named = _decoder.decode(utf8_json(body))
     except UNDECODABLE as error:
         raise Refused(400, f"the body does not name an invocation: {error}") from None
-    if named.scope is not None:
-        raise Refused(400, "scoped invocations are not supported: leave out the scope")
+    scope = parse_scope(named.scope)
     match named:
         case _ById(invocation_id=text):
             return invocation_of_text(text)
         case _Idempotent(service=service, handler=handler, key=key):
-            return IdempotentCall(service, key, handler, named.idempotency_key)
+            return IdempotentCall(service, key, handler, named.idempotency_key, scope)
         case _Workflow():
-            return WorkflowRun(named.workflow_name, named.workflow_key)
+            return WorkflowRun(named.workflow_name, named.workflow_key, scope)

@@ -2,6 +2,7 @@
 
     /{service}/{handler}[/send]   /{object}/{key}/{handler}[/send]     call, send
     /restate/call/…   /restate/send/…                                  the same, explicit
+    /restate/scope/{scope}/call|send/…                                 the same, in a scope
     /restate/invocation/{id}/attach|output|status                      outcome or status
     /restate/invocation/{service}[/{key}]/{handler}/{idempotency-key}/attach|output|status
     /restate/workflow/{name}/{key}/attach|output|status
@@ -21,12 +22,13 @@ base URL and a path with one slash too many.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final, TypeAlias
 from urllib.parse import unquote_to_bytes
 
 from restate_node.types.invocations import RawInvocationId, parse_id_text
+from restate_node.types.scopes import parse_scope
 from restate_node.types.targets import ServiceType
 
 PATH_BYTES_MAX: Final = 64 * 1024
@@ -54,7 +56,10 @@ _BY_ID_EXPECTED = (
     "/restate/status/:invocation_id, or without an id and the invocation in the body"
 )
 _LOOKUP_EXPECTED = "bad path, expected /restate/lookup with the invocation in the body"
-_SCOPE_EXPECTED = "scoped invocations are not supported: leave out /restate/scope/:scope"
+_SCOPE_EXPECTED = (
+    "bad path, expected /restate/scope/:scope/call or /restate/scope/:scope/send, and behind it "
+    "/:service/:handler or /:object/:key/:handler"
+)
 
 
 class BadPath(Exception):
@@ -73,6 +78,7 @@ class CallPath:
     key: str | None
     handler: str
     send: bool
+    scope: str | None = None
 
 
 class RequestedInfo(Enum):
@@ -95,6 +101,7 @@ class IdempotentCall:
     key: str | None
     handler: str
     idempotency_key: str
+    scope: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +110,7 @@ class WorkflowRun:
 
     service: str
     key: str
+    scope: str | None = None
 
 
 InvocationName: TypeAlias = RawInvocationId | IdempotentCall | WorkflowRun
@@ -147,7 +155,7 @@ TypeOf: TypeAlias = Callable[[str], ServiceType]
 
 
 def parse_path(raw_path: bytes, type_of: TypeOf) -> RequestPath:
-    """Parse a path. Raises BadPath, and the exceptions of `type_of`."""
+    """Parse a path. Raises BadPath, BadScope, and the exceptions of `type_of`."""
     if len(raw_path) > PATH_BYTES_MAX:
         raise BadPath(f"the path is longer than {PATH_BYTES_MAX} bytes", 414)
     path = raw_path.decode("latin-1")
@@ -164,7 +172,7 @@ def _parse_reserved(kind: str, rest: list[str], type_of: TypeOf) -> RequestPath:
         case "health":
             return HealthPath()
         case "call" | "send":
-            return _parse_explicit(rest, type_of, send=kind == "send")
+            return _parse_explicit(rest, type_of, _EXPLICIT_EXPECTED, send=kind == "send")
         case "invocation":
             return _parse_invocation(rest, type_of)
         case "workflow":
@@ -178,7 +186,7 @@ def _parse_reserved(kind: str, rest: list[str], type_of: TypeOf) -> RequestPath:
                 raise BadPath(_LOOKUP_EXPECTED)
             return NamedInBodyPath(RequestedInfo.ID)
         case "scope":
-            raise BadPath(_SCOPE_EXPECTED)
+            return _parse_scoped(rest, type_of)
         case _:
             raise BadPath("not found", 404)
 
@@ -195,14 +203,24 @@ def _parse_call(segments: list[str], type_of: TypeOf) -> CallPath:
             raise BadPath(_CALL_EXPECTED)
 
 
-def _parse_explicit(segments: list[str], type_of: TypeOf, *, send: bool) -> CallPath:
+def _parse_explicit(segments: list[str], type_of: TypeOf, expected: str, *, send: bool) -> CallPath:
     if len(segments) < 2 or not segments[0] or not segments[-1]:
-        raise BadPath(_EXPLICIT_EXPECTED)
+        raise BadPath(expected)
     service, *rest = segments
     key = _decoded(rest.pop(0)) if type_of(service).is_keyed else None
     if len(rest) != 1:
-        raise BadPath(_EXPLICIT_EXPECTED)
+        raise BadPath(expected)
     return CallPath(service, key, rest[0], send)
+
+
+def _parse_scoped(segments: list[str], type_of: TypeOf) -> CallPath:
+    match segments:
+        case [name, "call" | "send" as verb, *rest]:
+            scope = parse_scope(_decoded(name))
+            call = _parse_explicit(rest, type_of, _SCOPE_EXPECTED, send=verb == "send")
+            return replace(call, scope=scope)
+        case _:
+            raise BadPath(_SCOPE_EXPECTED)
 
 
 def _parse_by_id(verb: str, rest: list[str]) -> InvocationPath | NamedInBodyPath:

@@ -14,6 +14,7 @@ from restate_node.roles.http_ingress.answers import Refused
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.durations import parse_duration_ms
 from restate_node.types.invocations import Header
+from restate_node.types.scopes import parse_limit_key
 
 Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 
@@ -23,6 +24,7 @@ BODY_TIMEOUT_S: Final = 60.0
 LISTEN_AFTER_S: Final = 0.5
 """For longer calls, the ingress notices when the client disconnects, and stops waiting."""
 _IDEMPOTENCY_KEY: Final = b"idempotency-key"
+_LIMIT_KEY: Final = b"x-restate-limit-key"
 _RESERVED: Final = b"x-restate-"
 """Restate sets headers with this prefix for handlers. Clients cannot forge them."""
 _INGRESS_PATH: Final = "x-restate-ingress-path"
@@ -61,7 +63,10 @@ class IngressRequest:
 
     def header(self, name: bytes) -> bytes | None:
         """The first value of a header. `name` must be in lower case."""
-        return next((value for known, value in self._headers if known == name), None)
+        for known, value in self._headers:
+            if known == name:
+                return value
+        return None
 
     @property
     def content_type(self) -> str | None:
@@ -85,7 +90,7 @@ class IngressRequest:
         """The delay in a query like `?delay=10s`. Raises Refused if it is not a duration, or too
         long.
         """
-        given = next((value for name, value in self._parameters() if name.lower() == "delay"), None)
+        given = self._parameter("delay")
         if given is None:
             return None
         try:
@@ -95,6 +100,12 @@ class IngressRequest:
         if delay_ms > DELAY_MS_MAX:
             raise Refused(400, f"bad delay query parameter: {given!r} is longer than 5000 years")
         return delay_ms
+
+    def limit_key(self, scope: str | None) -> str | None:
+        """The limit key in the header, or else in `?limit-key=`. Raises BadScope."""
+        value = self.header(_LIMIT_KEY)
+        given = self._parameter("limit-key") if value is None else _text(value)
+        return parse_limit_key(given, scope)
 
     def passed_on(self) -> tuple[Header, ...]:
         """The headers that the handler receives."""
@@ -118,10 +129,11 @@ class IngressRequest:
             raise _too_large(bytes_max)
         return RequestBody(receive, bytes_max, memory)
 
-    def _parameters(self) -> list[tuple[str, str]]:
+    def _parameter(self, name: str) -> str | None:
         if not self._query:
-            return []
-        return parse_qsl(self._query.decode("latin-1"), keep_blank_values=True)
+            return None
+        given = parse_qsl(self._query.decode("latin-1"), keep_blank_values=True)
+        return next((value for known, value in given if known.lower() == name), None)
 
 
 class RequestBody:

@@ -22,7 +22,6 @@ from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.partition.argument_table import PIECE_BYTES
 from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.ports import Clock
-from restate_node.types import textual_ids
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
 from restate_node.types.invocation_messages import (
     Attached,
@@ -63,6 +62,9 @@ class CallRequest:
     headers: tuple[Header, ...] = ()
     idempotency_key: str | None = None
     delay_ms: int | None = None
+    scope: str | None = None
+    """Only if `InvocationClient.has_scopes`."""
+    limit_key: str | None = None
 
 
 class PieceReader(Protocol):
@@ -91,7 +93,9 @@ class InvocationClient:
     def invocation(self, request: CallRequest) -> Invocation:
         """Create the invocation for a request."""
         handler = request.handler
-        target = Target(handler.kind, handler.service, handler.handler, request.key or "")
+        target = Target(
+            handler.kind, handler.service, handler.handler, request.key or "", request.scope
+        )
         now_ms = self._clock.unix_ms()
         return Invocation(
             id=self._id_of(target, request.idempotency_key),
@@ -103,7 +107,13 @@ class InvocationClient:
             retention=handler.retention(),
             created_at_ms=now_ms,
             random_seed=self._rng.getrandbits(_SEED_BITS),
+            limit_key=request.limit_key,
         )
+
+    @property
+    def has_scopes(self) -> bool:
+        """Whether all nodes know scopes. An older node would run a call without its scope."""
+        return self._cluster_format() >= Format.SECOND
 
     @property
     def piece_bytes(self) -> int:
@@ -217,24 +227,20 @@ class InvocationClient:
 
 def known_id(target: Target, idempotency_key: str | None) -> RawInvocationId | None:
     """The id that is computed from the call. None if the id is random."""
-    if target.kind is TargetKind.WORKFLOW_RUN:
-        uuid = textual_ids.workflow_uuid(target.service, target.key)
-    elif idempotency_key is not None:
-        key = target.key if target.kind.is_keyed else None
-        uuid = textual_ids.idempotent_uuid(target.service, target.handler, idempotency_key, key)
-    else:
-        return None
-    return raw_id(target.partition_key(idempotency_key, 0), uuid)
+    uuid = target.known_uuid(idempotency_key)
+    return None if uuid is None else raw_id(target.partition_key(idempotency_key, 0), uuid)
 
 
-def idempotent_target(service: str, handler: str, key: str | None) -> Target:
+def idempotent_target(
+    service: str, handler: str, key: str | None, scope: str | None = None
+) -> Target:
     """The target of a call with an idempotency key. All kinds of keyed handlers give the same id,
     except the run of a workflow, which accepts no idempotency key.
     """
     kind = TargetKind.SERVICE if key is None else TargetKind.OBJECT_SHARED
-    return Target(kind, service, handler, key or "")
+    return Target(kind, service, handler, key or "", scope)
 
 
-def workflow_target(service: str, key: str) -> Target:
+def workflow_target(service: str, key: str, scope: str | None = None) -> Target:
     """The run of a workflow."""
-    return Target(TargetKind.WORKFLOW_RUN, service, WORKFLOW_RUN_HANDLER, key)
+    return Target(TargetKind.WORKFLOW_RUN, service, WORKFLOW_RUN_HANDLER, key, scope)

@@ -352,6 +352,7 @@ def _promise(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
 def _owned(owner: StateOwner) -> Values:
     return {
         "partition_key": owner.partition_key,
+        "scope": owner.scope,
         "service_name": owner.service,
         "service_key": owner.key,
     }

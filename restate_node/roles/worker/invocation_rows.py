@@ -186,6 +186,8 @@ _STORED: Final[Mapping[str, Callable[[RawInvocationId, InvocationRecord], Any]]]
     "target_service_key": lambda _, r: r.target.key if r.target.kind.is_keyed else None,
     "target_handler_name": lambda _, r: r.target.handler,
     "target_service_ty": lambda _, r: r.target.kind.service_type.value,
+    "scope": lambda _, r: r.target.scope,
+    "limit_key": lambda _, r: r.limit_key,
     "idempotency_key": lambda _, r: r.idempotency_key,
     "invoked_by": _invoked_by,
     "invoked_by_service_name": _of_caller(lambda caller: caller.target.service),

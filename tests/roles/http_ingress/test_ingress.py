@@ -211,7 +211,7 @@ def test_headers_of_a_handler() -> None:
 
 def test_invocations_named_in_a_body() -> None:
     """Goal: targets in a body are found like those in a path; lookup returns any id. Method: one of
-    each kind, with an unknown field, and a scope.
+    each kind, with an unknown field, and a malformed scope.
     """
 
     async def scenario(bench: Bench) -> None:
@@ -237,7 +237,7 @@ def test_invocations_named_in_a_body() -> None:
                 assert (found.status, found.headers["x-restate-id"]) == (200, told)
             looked_up = await bench.request("POST", "/restate/lookup", json.dumps(name).encode())
             assert (looked_up.status, looked_up.json) == (200, {"invocationId": told})
-            name["scope"] = "s"
+            name["scope"] = "a b"
             scoped = await bench.request("POST", "/restate/lookup", json.dumps(name).encode())
             assert "scope" in refused(scoped, 400)
 

@@ -69,6 +69,7 @@ def begin(
         commands=sum(is_command(row.entry.kind) for row in journal),
         pinned=pinned,
         outcome=_outcome(machine, journal),
+        limit_key=call.limit_key,
     )
     machine.effects.append(Accepted(call.id, call.random_seed, True, call.start_at_ms))
     if call.start_at_ms is None:

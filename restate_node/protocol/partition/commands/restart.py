@@ -77,6 +77,7 @@ def _again(
         created_at_ms=machine.now_ms,
         random_seed=seed,
         restarted_from=command.invocation,
+        limit_key=record.limit_key,
     )
 
 
