@@ -297,6 +297,7 @@ def _state(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     name = key[position:].decode()
     return {
         **_owned(owner),
+        "scope": owner.scope,
         "key": name,
         "key_length": len(name.encode()),
         "value_utf8": _text(raw) if "value_utf8" in wanted else None,
@@ -333,6 +334,7 @@ def _promise(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     promise = decode_promise(raw)
     values: dict[str, Any] = {
         **_owned(owner),
+        "scope": owner.scope,
         "key": key[position:].decode(),
         "completed": promise.outcome is not None,
     }
@@ -352,7 +354,6 @@ def _promise(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
 def _owned(owner: StateOwner) -> Values:
     return {
         "partition_key": owner.partition_key,
-        "scope": owner.scope,
         "service_name": owner.service,
         "service_key": owner.key,
     }
