@@ -347,6 +347,7 @@ class Node:
             journal_codec,
             service_control,
             self.memory,
+            self.cluster_format,
         )
 
     async def _ask_node(self, node: PlainNodeId) -> NodeState:

@@ -62,6 +62,7 @@ from restate_node.types.invocations import Invocation as Submission
 from restate_node.types.journal import Entry, SignalIndex
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.schema import HandlerDefaults, ResolvedHandler
+from restate_node.types.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.targets import TargetKind
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
@@ -113,9 +114,13 @@ class Client:
         *,
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        scope: str | None = None,
+        limit_key: str | None = None,
     ) -> Any:
         """Run a handler and return its result. Raises HandlerFailed, NotRegistered."""
-        made, content_type = await self._make(target, argument, None, idempotency_key, headers)
+        made, content_type = await self._make(
+            target, argument, None, idempotency_key, headers, scope=scope, limit_key=limit_key
+        )
         done = await self._ask(lambda node: _invocations(node).submit(made, wait=True))
         if made.target.kind is TargetKind.WORKFLOW_RUN and not done.is_new:
             return _value(WORKFLOW_ALREADY_INVOKED, content_type)
@@ -130,9 +135,13 @@ class Client:
         delay: timedelta | float | None = None,
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        scope: str | None = None,
+        limit_key: str | None = None,
     ) -> Invocation:
         """Run a handler, at once or later, without waiting. Raises NotRegistered."""
-        made, content_type = await self._make(target, argument, delay, idempotency_key, headers)
+        made, content_type = await self._make(
+            target, argument, delay, idempotency_key, headers, scope=scope, limit_key=limit_key
+        )
         await self._ask(lambda node: _invocations(node).submit(made, wait=False))
         return Invocation(self, made.id, content_type)
 
@@ -153,13 +162,13 @@ class Client:
 
     # ------------------------------------------------------------ inspection
 
-    async def state(self, service: str, key: str) -> dict[str, Any]:
+    async def state(self, service: str, key: str, *, scope: str | None = None) -> dict[str, Any]:
         """The state of a virtual object or workflow. Values are decoded from JSON, or bytes if they
         are not JSON.
         """
-        partition_key = partition_key_of_key(key)
+        partition_key = partition_key_of_key(key, scope)
         rows = await self.rows(sql.STATE, partition_key, service=service, key=key)
-        return {str(row["key"]): _decode(row["value"]) for row in rows}
+        return {str(row["key"]): _decode(row["value"]) for row in rows if row["scope"] == scope}
 
     async def invocations(self) -> list[InvocationStatus]:
         """All invocations in all partitions."""
@@ -202,11 +211,18 @@ class Client:
         delay: timedelta | float | None,
         idempotency_key: str | None,
         headers: Mapping[str, str] | None,
+        *,
+        scope: str | None,
+        limit_key: str | None,
     ) -> tuple[Submission, str | None]:
         """Create the invocation. Returns it with the content type of its result."""
         node = (await self._ready()).node
         assert node is not None, "a machine that is ready has a node"
         handler, key = self._handler(node, target)
+        try:
+            limit_key = parse_limit_key(limit_key, parse_scope(scope))
+        except BadScope as bad:
+            raise NotPossible(str(bad)) from None
         wanted = CallRequest(
             handler,
             key,
@@ -214,6 +230,8 @@ class Client:
             _headers(argument, headers or {}),
             idempotency_key,
             _milliseconds(delay),
+            scope,
+            limit_key,
         )
         made = _invocations(node).invocation(wanted)
         if idempotency_key is None and made.target.kind is not TargetKind.WORKFLOW_RUN:

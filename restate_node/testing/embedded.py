@@ -194,13 +194,13 @@ class Cluster(Client):
         """Reconnect all nodes."""
         self._machines.heal()
 
-    def leader(self, key: str) -> str:
+    def leader(self, key: str, *, scope: str | None = None) -> str:
         """The node that leads the partition of a virtual object's or workflow's key."""
         alive = self._machines.ready
         if not alive or alive[0].node is None:
             raise NotPossible("no node is running")
         table = alive[0].node.cache.partition_table.value
-        partition = table.partition_of(partition_key_of_key(key))
+        partition = table.partition_of(partition_key_of_key(key, scope))
         leader = None if partition is None else self._machines.leader_of(partition.id)
         if leader is None:
             raise NotPossible("the partition has no leader now: await settled() first")

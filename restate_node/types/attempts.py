@@ -56,6 +56,8 @@ class ErrorCode(StrEnum):
     UNKNOWN_CALLEE = "RT0018"
     BUSY = "RT0023"
     """The service, or a proxy before it, accepts no more requests now."""
+    BAD_SCOPE = "RT0024"
+    """A handler named a malformed scope or limit key."""
 
 
 class MalformedMessage(ValueError):
@@ -108,6 +110,8 @@ class SessionBegin:
     """
     argument: LargeArgument | None = None
     """Continues the Input command, if the argument is missing there."""
+    scope: str | None = None
+    limit_key: str | None = None
 
 
 class FailureBehavior(IntEnum):

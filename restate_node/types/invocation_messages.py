@@ -236,6 +236,8 @@ class ReadRows(_Message, frozen=True):
     """There may also be invocations that ended earlier."""
     deployments: tuple[str, ...] | None = None
     """On which invocations have begun. The others are only left out if they have ended."""
+    scope: str | None = None
+    """Rows outside of this scope may be left out."""
 
     @property
     def is_timed(self) -> bool:

@@ -92,6 +92,8 @@ class Call(_Meaning, frozen=True):
     """The completion that receives the id of the new invocation."""
     completion: int | None
     start_at_ms: int | None = None
+    scope: str | None = None
+    limit_key: str | None = None
 
 
 class SendSignal(_Meaning, frozen=True):
@@ -109,6 +111,7 @@ class WorkflowTarget(_Meaning, frozen=True):
 
     service: str
     key: str
+    scope: str | None = None
 
 
 class IdempotentTarget(_Meaning, frozen=True):
@@ -118,6 +121,7 @@ class IdempotentTarget(_Meaning, frozen=True):
     key: str | None
     handler: str
     idempotency_key: str
+    scope: str | None = None
 
 
 OtherInvocation: TypeAlias = RawInvocationId | WorkflowTarget | IdempotentTarget

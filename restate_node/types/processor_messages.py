@@ -113,6 +113,8 @@ class PatchState(_Message, frozen=True):
     key: str
     new_state: dict[str, bytes]
     expected_version: str | None = None
+    scope: str | None = None
+    """Since format 2: an older leader would ignore it."""
 
 
 class Proposed(_Message, frozen=True):

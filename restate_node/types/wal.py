@@ -99,6 +99,8 @@ class PatchStateInTurn(PatchState, frozen=True, tag="patch-state-in-turn"):
     is compared at that time. Since format 2 (`protocol.cluster_format`).
     """
 
+    scope: str | None = None
+
 
 class UpdateDurability(Whole, frozen=True, tag="update-partition-durability"):
     """Recovery no longer needs records up to this LSN. `unix_ms` is the leader's time."""
@@ -143,6 +145,8 @@ class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
     kind: int
     payload: bytes
     callee: Callee | None = None
+    is_scoped: bool = False
+    """The command names a scope, so its record has format 2."""
 
 
 class Pinned(msgspec.Struct, frozen=True, array_like=True):

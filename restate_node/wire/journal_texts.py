@@ -232,6 +232,7 @@ def _call(entry: Entry, short: str, call: does.Call, called: Called) -> EntryTex
         "parameter": _Octets(call.argument),
         "headers": _headers(call.headers),
         "idempotency_key": call.idempotency_key,
+        **_named(limit_key=call.limit_key),
         "completion_retention_duration": _duration(retention.outcome_ms),
         "journal_retention_duration": _duration(retention.journal_ms),
     }
@@ -255,14 +256,14 @@ def _target(call: does.Call, kind: TargetKind | None) -> dict[str, Any]:
     """If the handler is not registered (any longer), the call itself determines the kind."""
     if kind is None:
         kind = TargetKind.OBJECT_EXCLUSIVE if call.key else TargetKind.SERVICE
-    target: dict[str, Any] = {"name": call.service, "handler": call.handler, "scope": None}
+    target: dict[str, Any] = {"name": call.service, "handler": call.handler, "scope": call.scope}
     if kind.service_type is not ServiceType.SERVICE:
         target = {
             "name": call.service,
             "key": call.key,
             "handler": call.handler,
             "handler_ty": _HANDLER_TYPES[kind],
-            "scope": None,
+            "scope": call.scope,
         }
     return {kind.service_type.label: target}
 
@@ -270,17 +271,23 @@ def _target(call: does.Call, kind: TargetKind | None) -> dict[str, Any]:
 def _other(other: does.OtherInvocation) -> dict[str, Any]:
     match other:
         case does.WorkflowTarget(service, key):
-            return {"Workflow": {"service_name": service, "key": key}}
+            return {"Workflow": {"service_name": service, "key": key, **_named(scope=other.scope)}}
         case does.IdempotentTarget(service, key, handler, idempotency_key):
             request = {
                 "service_name": service,
                 "service_key": key,
                 "service_handler": handler,
                 "idempotency_key": idempotency_key,
+                **_named(scope=other.scope),
             }
             return {"IdempotentRequest": request}
         case _:
             return {"InvocationId": id_text(other)}
+
+
+def _named(**names: str | None) -> dict[str, str]:
+    """Fields that are left out if they have no value."""
+    return {field: name for field, name in names.items() if name is not None}
 
 
 def _signalled(entry: Entry, signal: does.SendSignal) -> dict[str, Any]:

@@ -202,7 +202,6 @@ def _any_call(
     completion: int | None,
     start_at_ms: int | None,
 ) -> Call:
-    _refuse_scope(message.scope, message.limit_key)
     return Call(
         service=message.service_name,
         handler=message.handler_name,
@@ -213,6 +212,8 @@ def _any_call(
         id_completion=message.invocation_id_notification_idx,
         completion=completion,
         start_at_ms=start_at_ms,
+        scope=message.scope or None,
+        limit_key=message.limit_key or None,
     )
 
 
@@ -279,23 +280,18 @@ def _other(
 
 
 def _workflow(target: pb.WorkflowTarget) -> WorkflowTarget:
-    _refuse_scope(target.scope)
-    return WorkflowTarget(target.workflow_name, target.workflow_key)
+    return WorkflowTarget(target.workflow_name, target.workflow_key, target.scope or None)
 
 
 def _idempotent(target: pb.IdempotentRequestTarget) -> IdempotentTarget:
-    _refuse_scope(target.scope)
     key = target.service_key if target.HasField("service_key") else None
-    return IdempotentTarget(target.service_name, key, target.handler_name, target.idempotency_key)
+    return IdempotentTarget(
+        target.service_name, key, target.handler_name, target.idempotency_key, target.scope or None
+    )
 
 
 def _state_name(key: bytes) -> str:
     return utf8(key, "a name of state")
-
-
-def _refuse_scope(*values: str) -> None:
-    if any(values):
-        raise MalformedMessage("scopes and limit keys are not supported: call without them")
 
 
 _NOTHING = Nothing()

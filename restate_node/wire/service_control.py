@@ -58,6 +58,7 @@ _STATE_VALUE = tag_of(pb.StartMessage.StateEntry.VALUE_FIELD_NUMBER)
 _RUN_VALUE = tag_of(pb.ProposeRunCompletionMessage.VALUE_FIELD_NUMBER)
 _RANDOM_SEED_SINCE = 6
 _IDEMPOTENCY_KEY_SINCE = 7
+_SCOPE_SINCE = 7
 
 frame_reader = FrameDecoder
 
@@ -77,6 +78,10 @@ def start_frame(begin: SessionBegin) -> bytes:
         message.random_seed = begin.random_seed
     if begin.protocol_version >= _IDEMPOTENCY_KEY_SINCE and begin.idempotency_key is not None:
         message.idempotency_key = begin.idempotency_key
+    if begin.protocol_version >= _SCOPE_SINCE and begin.scope is not None:
+        message.scope = begin.scope
+        if begin.limit_key is not None:
+            message.limit_key = begin.limit_key
     parts = [message.SerializeToString()]
     for name, value in begin.state:
         key = name.encode()

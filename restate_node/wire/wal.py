@@ -88,6 +88,8 @@ def _is_new(command: Command) -> bool:
     """Whether format 1 does not know it."""
     if isinstance(command, Invoke):
         return command.invocation.pieces > 0 or command.invocation.target.scope is not None
+    if isinstance(command, AttemptProgress):
+        return any(entry.is_scoped for entry in command.entries)
     return isinstance(command, PatchStateInTurn | ArgumentPiece)
 
 

@@ -28,6 +28,7 @@ from restate_node.runtime.real.certificates import CertificateError
 from restate_node.runtime.real.front_address import AddressUnusable
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.types.data_format import NewerFormat
+from restate_node.types.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
 from tests.tidy.sources import ROOT, of_package
 
@@ -37,6 +38,7 @@ CODE: Final = re.compile(r"\b(?:RT|META)[0-9]{4}\b")
 ADMIN: Final = ("restate_node/roles/admin/", "restate_node/protocol/schema_registration.py")
 MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
     ("restate_node/roles/http_ingress/",): (HTTP, (Refused, BadPath)),
+    ("restate_node/types/scopes.py",): (HTTP, (BadScope,)),
     ADMIN: (HTTP, (RequestRefused, RegistrationRefusal, TooManyQueries, QueryFailed)),
     ("restate_node/",): (
         START,

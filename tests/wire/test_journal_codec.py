@@ -212,7 +212,6 @@ MALFORMED: list[tuple[MessageType, Message, str]] = [
     (T.OUTPUT_COMMAND, pb.OutputCommandMessage(), "without a result"),
     (T.COMPLETE_PROMISE_COMMAND, pb.CompletePromiseCommandMessage(key="p"), "without a result"),
     (T.SET_STATE_COMMAND, pb.SetStateCommandMessage(key=b"\xff"), "not UTF-8"),
-    (T.CALL_COMMAND, pb.CallCommandMessage(service_name="S", scope="x"), "not supported"),
     (
         T.SEND_SIGNAL_COMMAND,
         pb.SendSignalCommandMessage(target_invocation_id="inv_1x", idx=1),

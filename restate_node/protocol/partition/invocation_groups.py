@@ -53,6 +53,7 @@ class Traits(NamedTuple):
     handler: str
     deployment: str | None = None
     """On which they have begun."""
+    is_scoped: bool = False
 
 
 class Place(msgspec.Struct, frozen=True, gc=False):
@@ -120,7 +121,7 @@ def place_of(invocation: RawInvocationId, row: bytes) -> Place | None:
         has_failed = isinstance(record.outcome, Failure)
         lasted_ms = (record.completed_at_ms or 0) - record.created_at_ms
     deployment = None if record.pinned is None else record.pinned.deployment
-    place = target.kind, target.service, target.handler, deployment
+    place = target.kind, target.service, target.handler, deployment, target.scope is not None
     traits = Traits(record.stage, has_failed, *place)
     return Place(traits, record.created_at_ms, record.modified_at_ms, lasted_ms)
 
@@ -254,18 +255,20 @@ def one_of_each_key(
     tables: IndexReader, traits: Traits, group: Group, after: bytes = b""
 ) -> Iterator[RawInvocationId]:
     """An invocation for each key, of a group of those that have ended; `after` is the last.
-    Of a service without keys, there is one for all.
+    Of a service without keys, there is one for all. Scoped ids do not tell their key, so
+    all of them come.
     """
     if not traits.kind.is_keyed:
         found = members(tables, [group], Order(newest_first=False)) if not after else ()
         yield from (member.invocation for member in islice(found, 1))
         return
     prefix = _OF_KEY + _GROUP_NUMBER.pack(group.number)
-    start = prefix if not after else successor(prefix + after[:PARTITION_KEY_BYTES])
+    alike_bytes = RAW_ID_BYTES if traits.is_scoped else PARTITION_KEY_BYTES
+    start = prefix if not after else successor(prefix + after[:alike_bytes])
     while rows := tables.scan(start, successor(prefix), rows_max=1):
         invocation = RawInvocationId(rows[0][0][len(prefix) :])
         yield invocation
-        start = successor(prefix + invocation[:PARTITION_KEY_BYTES])
+        start = successor(prefix + invocation[:alike_bytes])
 
 
 def member_keys(group: Group, place: Place, invocation: bytes) -> list[bytes]:

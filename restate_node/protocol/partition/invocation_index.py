@@ -60,7 +60,7 @@ from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import RawInvocationId
 from restate_node.types.offsets import Lsn
 
-VERSION: Final = 6
+VERSION: Final = 7
 """Of these rows; others are built anew."""
 
 _COVER: Final = INDEX + b"\x00"

@@ -39,6 +39,7 @@ from restate_node.protocol.partition.queue_table import (
     write_inbox,
     write_lock,
 )
+from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
 from restate_node.types.invocations import (
@@ -302,6 +303,7 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     done at its end: then a newer run may own them.
     """
     machine.put(write_invocation(invocation, None), *without_journal(machine.rows, invocation))
+    machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_forgotten:
         _clear_workflow(machine, invocation, record)
 

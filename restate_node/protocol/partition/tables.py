@@ -17,6 +17,7 @@
     jx | invocation | notification         where that notification is    index u32
     ar | …   ap | …                        see `argument_table`
     je | invocation | number u32           an event beside the journal   EventRecord
+    sk | …                                 see `scoped_keys`
     lk | owner                             who holds an object's key     invocation
     ib | owner | number u64                what waits for it             invocation, or nothing
     sp | owner | number u64                … a change of its state       StatePatch
@@ -33,7 +34,7 @@ Numbers are big-endian, so rows lie in their order. A service and a key are writ
 length (u32) in front: the entries of one object lie together, and no object's keys can begin with
 those of another.
 
-Outside of scopes, the hash of a key is its partition key. In a scope, `service` continues with 0xff
+Outside of scopes, the hash of a key is its partition key. In a scope, `key` continues with 0xff
 and the scope. So one seek finds the objects with a given key in all scopes of a partition.
 
 These rows are the whole state of a partition: replicas that have applied the same records have the
@@ -309,13 +310,17 @@ def read_state(tables: TableReader, owner: StateOwner, name: str) -> bytes | Non
 
 def owner_prefix(kind: bytes, owner: StateOwner) -> bytes:
     """What the keys of an owner's rows begin with."""
-    service, key = owner.service.encode(), owner.key.encode()
-    key_hash = owner.partition_key
+    key_hash, key = owner.partition_key, owner.key.encode()
     if owner.scope is not None:
         key_hash = partition_key_of_key(owner.key)
-        service += _IN_SCOPE + owner.scope.encode()
-    parts = (_U64.pack(key_hash), _LENGTH.pack(len(service)), service)
-    return b"".join((kind, *parts, _LENGTH.pack(len(key)), key))
+        key += _IN_SCOPE + owner.scope.encode()
+    return service_prefix(kind, key_hash, owner.service) + _LENGTH.pack(len(key)) + key
+
+
+def service_prefix(kind: bytes, key_hash: int, service: str) -> bytes:
+    """What the rows of one key of a service begin with, in all scopes and in none."""
+    name = service.encode()
+    return b"".join((kind, _U64.pack(key_hash), _LENGTH.pack(len(name)), name))
 
 
 def owner_in(key: bytes) -> tuple[StateOwner, int]:
@@ -326,7 +331,7 @@ def owner_in(key: bytes) -> tuple[StateOwner, int]:
         object_key, position = _sized(key, position)
     except struct.error:
         raise CorruptTable(f"malformed key {key.hex()}") from None
-    service, _, raw_scope = service.partition(_IN_SCOPE)
+    object_key, _, raw_scope = object_key.partition(_IN_SCOPE)
     scope = _text(raw_scope) or None
     partition_key = key_hash if scope is None else partition_key_of_scope(scope)
     return StateOwner(partition_key, _text(service), _text(object_key), scope), position

@@ -9,11 +9,19 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import CallPatience, LeaderView, PartitionCalls
+from restate_node.cluster.partition_calls import (
+    CallPatience,
+    LeaderView,
+    PartitionCalls,
+    Unanswered,
+)
 from restate_node.fabric.fabric import Fabric
+from restate_node.protocol.cluster_format import FormatNow
+from restate_node.types.data_format import Format
 from restate_node.types.offsets import Lsn
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.processor_messages import PatchState, Proposed
+from restate_node.types.scopes import NOT_UPGRADED
 
 PATIENCE: Final = CallPatience(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
 
@@ -23,14 +31,24 @@ class StatePatcher:
 
     def __init__(self, metadata: MetadataCache, leaders: LeaderView, fabric: Fabric) -> None:
         self._calls = PartitionCalls(metadata, leaders, fabric, PATIENCE)
+        self._cluster_format = FormatNow(lambda: metadata.nodes.value)
 
     async def patch(
-        self, service: str, key: str, new_state: dict[str, bytes], expected_version: str | None
+        self,
+        service: str,
+        key: str,
+        new_state: dict[str, bytes],
+        expected_version: str | None,
+        scope: str | None = None,
     ) -> Lsn:
         """The LSN at which it is committed. Raises Unanswered, OutcomeUnknown."""
+        if scope is not None and self._cluster_format() < Format.SECOND:
+            raise Unanswered(NOT_UPGRADED)
         proposed = await self._calls.call(
-            partition_key_of_key(key),
-            lambda partition: PatchState(partition, service, key, new_state, expected_version),
+            partition_key_of_key(key, scope),
+            lambda partition: PatchState(
+                partition, service, key, new_state, expected_version, scope
+            ),
             Proposed,
             once=True,
         )

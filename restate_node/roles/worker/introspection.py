@@ -32,12 +32,14 @@ from restate_node.protocol.partition.journal_table import (
 )
 from restate_node.protocol.partition.promise_table import PROMISE, decode_promise
 from restate_node.protocol.partition.queue_table import INBOX, LOCK, decode_waiting, read_patch
+from restate_node.protocol.partition.scoped_keys import SCOPED_KEY, key_hash
 from restate_node.protocol.partition.tables import (
     KIND_BYTES,
     STATE,
     StateOwner,
     owner_in,
     owner_prefix,
+    service_prefix,
     successor,
 )
 from restate_node.roles.worker.invocation_lists import read_listed
@@ -63,7 +65,7 @@ from restate_node.types.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.journal import CompletionId, Entry
-from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
 from restate_node.wire.journal_texts import Called, LargeText, call_of, describe
@@ -111,19 +113,16 @@ def _read_page(view: View, kind: _Kind, request: ReadRows, is_late: Callable[[],
         listed = read_listed(view, kind.table, request, wanted, is_late)
         if listed is not None:
             return listed
-    start, end = _range(kind, request)
-    if request.after:
-        start = max(start, request.after + b"\x00")
     rows: list[list[Any]] = []
     size, examined, rows_max = 0, 0, min(request.rows_max, PAGE_ROWS_MAX)
     row_bytes_max, before = request.row_bytes_max or sys.maxsize, request.after
-    for found in _scanned(view, start, end, keys_only=bool(kind.in_key) and wanted <= kind.in_key):
+    for found in _candidates(view, kind, request, wanted):
         for key, value in found:
             if (row_bytes := kind.size_bytes(key, value)) > row_bytes_max:
                 return Rows(rows, before, large_row_bytes=row_bytes)
             examined += 1
             size += len(value)
-            values = kind.values(view, key, value, wanted)
+            values = _values(view, kind, key, value, wanted)
             if values is not None and _is_wanted(kind.table, values, request):
                 rows.append(kind.table.row(values, request.columns))
                 size += sum(len(v) for v in values.values() if isinstance(v, _SIZED))
@@ -151,6 +150,27 @@ async def _written(text: LargeText) -> str:
         except StopIteration as end:
             return end.value
         await asyncio.sleep(0)
+
+
+def _values(view: View, kind: _Kind, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+    """Of a stored row, or of the invocation to which it refers."""
+    if not key.startswith(SCOPED_KEY):
+        return kind.values(view, key, raw, wanted)
+    key = INVOCATION + key[-RAW_ID_BYTES:]
+    record = view.store.get(key)
+    assert record is not None, "a scoped key is removed together with its invocation"
+    return kind.values(view, key, record, wanted)
+
+
+def _candidates(
+    view: View, kind: _Kind, request: ReadRows, wanted: Wanted
+) -> Iterator[list[tuple[bytes, bytes]]]:
+    """The stored rows that the request may mean, behind those of earlier pages."""
+    keys_only = bool(kind.in_key) and wanted <= kind.in_key
+    for prefix in _prefixes(kind, request):
+        start, end = max(prefix, request.after + b"\x00"), successor(prefix)
+        if start < end:
+            yield from _scanned(view, start, end, keys_only=keys_only)
 
 
 def _scanned(
@@ -181,16 +201,22 @@ def _columns(table: SqlTable, request: ReadRows) -> Wanted:
     )
 
 
-def _range(kind: _Kind, request: ReadRows) -> tuple[bytes, bytes]:
-    prefix = kind.prefix
+def _prefixes(kind: _Kind, request: ReadRows) -> list[bytes]:
+    """Where the wanted rows lie, in the order of their keys."""
+    service, key, scope = request.service, request.key, request.scope
     if kind.by_invocation and request.invocation is not None:
-        prefix += request.invocation
-    elif kind.by_invocation and request.key is not None and kind.table.key_column is not None:
-        prefix += partition_key_of_key(request.key).to_bytes(8, "big")
-    elif not kind.by_invocation and request.service is not None and request.key is not None:
-        owner = StateOwner(partition_key_of_key(request.key), request.service, request.key)
-        prefix = owner_prefix(kind.prefix, owner)
-    return prefix, successor(prefix)
+        return [kind.prefix + request.invocation]
+    of_scope = b"" if scope is None else partition_key_of_scope(scope).to_bytes(8, "big")
+    if key is None or kind.table.key_column is None:
+        return [kind.prefix + of_scope if kind.by_invocation else kind.prefix]
+    if kind.by_invocation:
+        return [kind.prefix + key_hash(key), SCOPED_KEY + key_hash(key) + of_scope]
+    if service is None:
+        return [kind.prefix + key_hash(key)]
+    if scope is None:
+        return [service_prefix(kind.prefix, partition_key_of_key(key), service)]
+    owner = StateOwner(partition_key_of_scope(scope), service, key, scope)
+    return [owner_prefix(kind.prefix, owner)]
 
 
 def _is_wanted(table: SqlTable, values: Values, request: ReadRows) -> bool:

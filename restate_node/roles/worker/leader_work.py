@@ -253,7 +253,7 @@ class LeaderWork:
 
     def patch_state(self, request: PatchState, reply: Reply) -> None:
         """Answers by `reply`, when it is in the log; raises RpcFailure."""
-        key = partition_key_of_key(request.key)
+        key = partition_key_of_key(request.key, request.scope)
         self._admit(key)
         if self._patches_waiting >= self._context.options.internal_queue_length:
             raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
@@ -272,8 +272,8 @@ class LeaderWork:
         the log but not applied yet may still take the key: this gap ends with the upgrade.
         """
         told = (request.service, request.key, request.new_state, request.expected_version)
-        if self._context.cluster_format() >= Format.SECOND:
-            return wal.PatchStateInTurn(*told)
+        if request.scope is not None or self._context.cluster_format() >= Format.SECOND:
+            return wal.PatchStateInTurn(*told, request.scope)
         owner = StateOwner(partition_key_of_key(request.key), request.service, request.key)
         holder = read_lock(self._store, owner)
         if holder is not None:

@@ -123,11 +123,18 @@ class Patches:
     error: Exception | None = None
 
     async def patch(
-        self, service: str, key: str, new_state: dict[str, bytes], expected_version: str | None
+        self,
+        service: str,
+        key: str,
+        new_state: dict[str, bytes],
+        expected_version: str | None,
+        scope: str | None = None,
     ) -> Lsn:
         if self.error is not None:
             raise self.error
-        self.patches.append((service, key, new_state, expected_version))
+        self.patches.append(
+            (service if scope is None else f"{scope}/{service}", key, new_state, expected_version)
+        )
         return Lsn(1)
 
 

@@ -176,7 +176,7 @@ async def test_state_of_nobody_can_be_cleared(bench: Bench) -> None:
         (state(new_state={"v": [-1]}), 422),
         (state(new_state={"v": 1}), 422),
         (state(version=3), 422),
-        (state(scope="s"), 400),
+        (state(scope="*"), 400),
         (b'{"object_key": "\xff", "new_state": {}}', 400),
     ],
 )

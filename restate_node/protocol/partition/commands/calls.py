@@ -27,7 +27,9 @@ from restate_node.types.journal_commands import (
 from restate_node.types.partition_keys import (
     partition_key_of_idempotency_key,
     partition_key_of_key,
+    partition_key_of_scope,
 )
+from restate_node.types.scopes import parse_limit_key
 from restate_node.types.targets import Target
 from restate_node.types.wal import AttachTo, Callee, Invoke, Notify
 
@@ -43,7 +45,7 @@ def call(
     assert callee is not None, "a leader looks up whom a handler calls"
     made = Invocation(
         callee.invocation,
-        Target(callee.kind, meaning.service, meaning.handler, meaning.key),
+        Target(callee.kind, meaning.service, meaning.handler, meaning.key, meaning.scope),
         meaning.argument,
         meaning.headers,
         Origin.SERVICE,
@@ -53,6 +55,7 @@ def call(
         callee.retention,
         machine.now_ms,
         seed_of(callee.invocation, invocation, meaning.id_completion),
+        limit_key=parse_limit_key(meaning.limit_key, meaning.scope),
     )
     machine.send(partition_key_of_id(callee.invocation), Invoke(made))
     return [machine.codec.id_completion(meaning.id_completion, callee.invocation)]
@@ -85,10 +88,13 @@ def resolve(other: OtherInvocation) -> RawInvocationId:
     match other:
         case bytes():
             return RawInvocationId(other)
-        case WorkflowTarget(service, key):
-            return raw_id(partition_key_of_key(key), textual_ids.workflow_uuid(service, key))
-        case IdempotentTarget(service, key, handler, idempotency_key):
-            uuid = textual_ids.idempotent_uuid(service, handler, idempotency_key, key)
+        case WorkflowTarget(service, key, scope):
+            uuid = textual_ids.workflow_uuid(service, key, scope)
+            return raw_id(partition_key_of_key(key, scope), uuid)
+        case IdempotentTarget(service, key, handler, idempotency_key, scope):
+            uuid = textual_ids.idempotent_uuid(service, handler, idempotency_key, key, scope)
+            if scope is not None:
+                return raw_id(partition_key_of_scope(scope), uuid)
             if key is not None:
                 return raw_id(partition_key_of_key(key), uuid)
             return raw_id(partition_key_of_idempotency_key(service, idempotency_key), uuid)

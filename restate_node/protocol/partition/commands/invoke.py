@@ -18,6 +18,7 @@ from restate_node.protocol.partition.journal_table import (
 )
 from restate_node.protocol.partition.lifecycle import enqueue, forget, tell, update
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
 from restate_node.types.invocations import WORKFLOW_ALREADY_INVOKED, Invocation, Outcome
 from restate_node.types.journal import Entry, MessageType, is_command, is_notification
@@ -53,6 +54,7 @@ def begin(
 ) -> None:
     """Create an invocation with the beginning of its journal: only the input, or more."""
     _write_journal(machine, call, journal)
+    machine.put(*write_scoped_key(call.id, call.target, exists=True))
     record = InvocationRecord(
         Stage.SCHEDULED,
         call.target,

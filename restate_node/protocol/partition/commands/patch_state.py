@@ -26,7 +26,7 @@ def patch_state(machine: Machine, partition_key: int, command: PatchState) -> No
 
 def patch_state_in_turn(machine: Machine, partition_key: int, command: PatchStateInTurn) -> None:
     """Replace the state now if the key is free. Otherwise queue the patch."""
-    owner = StateOwner(partition_key, command.service, command.key)
+    owner = StateOwner(partition_key, command.service, command.key, command.scope)
     if read_lock(machine.rows, owner) is None:
         replace_state(machine, owner, command.new_state, command.expected_version)
         return

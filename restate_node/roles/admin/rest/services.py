@@ -21,6 +21,7 @@ from restate_node.roles.admin.rest.openapi import openapi_of
 from restate_node.roles.admin.rest.views import handler_view, handler_views, service_view
 from restate_node.types.offsets import Lsn
 from restate_node.types.schema import Deployment, HandlerDefaults, Schema, Service
+from restate_node.types.scopes import BadScope, parse_scope
 
 _Byte = Annotated[int, msgspec.Meta(ge=0, le=255)]
 
@@ -29,7 +30,12 @@ class Patches(Protocol):
     """Replaces the state of keys; `roles.admin.state_patch.StatePatcher` is one."""
 
     async def patch(
-        self, service: str, key: str, new_state: dict[str, bytes], expected_version: str | None
+        self,
+        service: str,
+        key: str,
+        new_state: dict[str, bytes],
+        expected_version: str | None,
+        scope: str | None = None,
     ) -> Lsn: ...
 
 
@@ -107,17 +113,17 @@ class ServiceHandlers:
 
     async def modify_state(self, request: Request) -> Response:
         wanted = await read(request, _ModifyState)
-        if wanted.scope is not None:
-            raise RequestRefused(
-                400, "scoped virtual objects are not supported: leave out the scope"
-            )
+        try:
+            scope = parse_scope(wanted.scope)
+        except BadScope as bad:
+            raise RequestRefused(400, str(bad)) from None
         name = request.path_params["service"]
         new_state = {key: _value(value) for key, value in wanted.new_state.items()}
         # What a service left behind can be cleared when the service is gone.
         if new_state or self._registry.schema.service(name) is not None:
             self._check_keyed(request)
         try:
-            await self._patcher.patch(name, wanted.object_key, new_state, wanted.version)
+            await self._patcher.patch(name, wanted.object_key, new_state, wanted.version, scope)
         except OutcomeUnknown as error:
             raise RequestRefused(503, str(error)) from None
         except Unanswered as error:

@@ -46,13 +46,22 @@ def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> R
             return None
         return _proved(expression, schema, column, guesses)
 
+    scope = "scope" if "scope" in table.known else None
     return Restriction(
         ids=proved(table.id_column, texts),
         services=proved(table.service_column, texts),
         keys=proved(table.key_column, texts),
         partition_keys=proved(table.partition_key_column, numbers),
+        scopes=proved(scope, texts),
+        is_unscoped=scope is not None and _must_be_null(expression, schema, scope),
         **(_of_invocations(table, schema, expression) if table.name in LISTED_TABLES else {}),
     )
+
+
+def _must_be_null(expression: Expression, schema: Schema, column: str) -> bool:
+    if column not in str(expression):
+        return False
+    return not _satisfiable(expression, schema, [pc.field(column).is_valid()])
 
 
 def _of_invocations(table: SqlTable, schema: Schema, expression: Expression) -> dict[str, Any]:

@@ -1,7 +1,9 @@
 """Which partitions a scan must ask, and for what.
 
     id = 'inv_1…'            the partition of that id, for that invocation
-    service_key = 'mine'     the partition of that key, for that key
+    service_key = 'mine'     every partition, for that key: each scope may have such an object
+      and scope is null      the partition of that key, for that key
+    scope = 'tenant-7'       the partition of that scope
     partition_key = 7        the partition of that key
     nothing of the kind      every partition, by time if only some statuses count
 
@@ -17,7 +19,7 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import LISTED_TABLES, SqlTable
 from restate_node.types.invocation_messages import Reading, ReadRows
 from restate_node.types.invocations import RawInvocationId, parse_id_text, partition_key_of_id
-from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.partitions import PartitionTable
 
 
@@ -25,7 +27,7 @@ def plan_reads(
     table: SqlTable, restriction: Restriction, partitions: PartitionTable
 ) -> list[ReadRows]:
     """First pages to ask for, by partition; together they hold every row that counts."""
-    service = _only(restriction.services)
+    service, scope = _only(restriction.services), _only(restriction.scopes)
     columns = None if restriction.columns is None else table.ordered(restriction.columns)
     if restriction.ids is not None:
         found = _invocations(restriction.ids)
@@ -36,13 +38,10 @@ def plan_reads(
         ]
     if restriction.keys is not None:
         return [
-            ReadRows(partition, table.name, service=service, key=key, columns=columns)
+            ReadRows(partition, table.name, service=service, key=key, columns=columns, scope=scope)
             for key in sorted(restriction.keys)
-            for partition in _partitions_of([partition_key_of_key(key)], partitions)
+            for partition in _holders(restriction, partitions, key)
         ]
-    wanted = sorted(partitions.partitions)
-    if restriction.partition_keys is not None:
-        wanted = _partitions_of(restriction.partition_keys, partitions)
     last_ms = restriction.created.last_ms
     return [
         ReadRows(
@@ -59,9 +58,23 @@ def plan_reads(
             created_from_ms=max(0, restriction.created.first_ms or 0),
             created_before_ms=None if last_ms is None else max(0, last_ms + 1),
             ended_from_ms=restriction.ended.first_ms,
+            scope=scope,
         )
-        for partition in wanted
+        for partition in _holders(restriction, partitions)
     ]
+
+
+def _holders(
+    restriction: Restriction, partitions: PartitionTable, key: str | None = None
+) -> list[PartitionId]:
+    """The partitions that may have rows that count, of one key or of any."""
+    if restriction.scopes is not None:
+        return _partitions_of(map(partition_key_of_scope, restriction.scopes), partitions)
+    if restriction.is_unscoped and key is not None:
+        return _partitions_of([partition_key_of_key(key)], partitions)
+    if restriction.partition_keys is not None:
+        return _partitions_of(restriction.partition_keys, partitions)
+    return sorted(partitions.partitions)
 
 
 def _reading(table: SqlTable, restriction: Restriction) -> Reading:
@@ -99,5 +112,5 @@ def _partitions_of(keys: Iterable[int], partitions: PartitionTable) -> list[Part
 
 
 def _only(values: frozenset[str] | None) -> str | None:
-    """One service can be asked for, several cannot."""
+    """One value can be asked for, several cannot."""
     return next(iter(values)) if values is not None and len(values) == 1 else None

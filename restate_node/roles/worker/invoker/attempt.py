@@ -23,7 +23,13 @@ from restate_node.protocol.invocation import session as said
 from restate_node.protocol.invocation.session import Session, SessionOptions
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import Stored
-from restate_node.roles.worker.invoker.commands import CommandRefused, check, look_up
+from restate_node.roles.worker.invoker.commands import (
+    WITH_TARGET,
+    CommandRefused,
+    check,
+    checked_scope,
+    look_up,
+)
 from restate_node.roles.worker.invoker.context import Reporter, Services
 from restate_node.roles.worker.invoker.place import BODY_SHOWN_MAX, AttemptPlace
 from restate_node.runtime.memory_budget import Share
@@ -41,7 +47,7 @@ from restate_node.types.attempts import (
     SessionBegin,
 )
 from restate_node.types.invocations import RawInvocationId
-from restate_node.types.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.journal import AwaitPoint, Entry
 from restate_node.types.journal_commands import Call
 from restate_node.types.wal import (
     AttemptProgress,
@@ -294,14 +300,16 @@ class Attempt:
         self.has_reported = True
 
     def _proposed(self, entry: Entry) -> ProposedEntry:
-        callee = None
         check(entry.kind, self._place.handler)
-        if entry.kind in (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND):
-            meaning = self._services.journal.meaning(entry)
-            assert isinstance(meaning, Call), "a Call command means a call"
+        if entry.kind not in WITH_TARGET:
+            return ProposedEntry(entry.kind, entry.payload)
+        meaning = self._services.journal.meaning(entry)
+        scope = checked_scope(meaning, self._services.cluster_format())
+        callee = None
+        if isinstance(meaning, Call):
             schema, defaults = self._services.schema.value, self._services.defaults
             callee = look_up(meaning, schema, defaults, self._rng)
-        return ProposedEntry(entry.kind, entry.payload, callee)
+        return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
     def _told_before_it_suspended(self) -> int:
         """How many entries the SDK has certainly read. If the end of the request was sent, an SDK

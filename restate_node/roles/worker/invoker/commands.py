@@ -10,13 +10,20 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from restate_node.types import textual_ids
 from restate_node.types.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
+from restate_node.types.data_format import Format
 from restate_node.types.invocations import raw_id
 from restate_node.types.journal import MessageType
-from restate_node.types.journal_commands import Call
+from restate_node.types.journal_commands import (
+    Attach,
+    Call,
+    IdempotentTarget,
+    Meaning,
+    WorkflowTarget,
+)
 from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.types.schema import HandlerDefaults, ResolvedHandler, Schema
+from restate_node.types.scopes import NOT_UPGRADED, BadScope, parse_limit_key, parse_scope
 from restate_node.types.targets import ServiceType, Target, TargetKind
 from restate_node.types.wal import Callee
 
@@ -38,6 +45,24 @@ def check(kind: int, handler: ResolvedHandler) -> None:
         raise CommandRefused(text, ErrorCode.UNSUPPORTED_COMMAND)
 
 
+def checked_scope(meaning: Meaning, cluster_format: int) -> str | None:
+    """The scope that a command names. Raises CommandRefused if it cannot be used."""
+    match meaning:
+        case Call():
+            scope, limit_key = meaning.scope, meaning.limit_key
+        case Attach(other=WorkflowTarget() | IdempotentTarget() as other):
+            scope, limit_key = other.scope, None
+        case _:
+            return None
+    try:
+        parse_limit_key(limit_key, parse_scope(scope))
+    except BadScope as bad:
+        raise CommandRefused(str(bad), ErrorCode.BAD_SCOPE) from None
+    if scope is not None and cluster_format < Format.SECOND:
+        raise CommandRefused(NOT_UPGRADED, ErrorCode.UNSUPPORTED_COMMAND)
+    return scope
+
+
 def look_up(call: Call, schema: Schema, defaults: HandlerDefaults, rng: Random) -> Callee:
     """Raises Refused."""
     resolved = schema.handler(call.service, call.handler, defaults)
@@ -47,9 +72,9 @@ def look_up(call: Call, schema: Schema, defaults: HandlerDefaults, rng: Random) 
     if call.key and not resolved.kind.is_keyed:
         text = f"{call.service} is called with a key, and is a service: call it without one"
         raise CommandRefused(text, ErrorCode.UNSUPPORTED_COMMAND)
-    target = Target(resolved.kind, call.service, call.handler, call.key)
+    target = Target(resolved.kind, call.service, call.handler, call.key, call.scope)
     key = target.partition_key(call.idempotency_key, rng.randrange(SERVICE_BUCKETS))
-    identity = raw_id(key, _uuid(target, call.idempotency_key, rng))
+    identity = raw_id(key, target.known_uuid(call.idempotency_key) or rng.getrandbits(128) or 1)
     return Callee(identity, resolved.kind, resolved.retention())
 
 
@@ -63,15 +88,15 @@ def _misuse(kind: int, handler: TargetKind) -> str | None:
     return None
 
 
-def _uuid(target: Target, idempotency_key: str | None, rng: Random) -> int:
-    if target.kind is TargetKind.WORKFLOW_RUN:
-        return textual_ids.workflow_uuid(target.service, target.key)
-    if idempotency_key:
-        key = target.key if target.kind.is_keyed else None
-        return textual_ids.idempotent_uuid(target.service, target.handler, idempotency_key, key)
-    return rng.getrandbits(128) or 1
-
-
+WITH_TARGET: Final = frozenset(
+    {
+        MessageType.CALL_COMMAND,
+        MessageType.ONE_WAY_CALL_COMMAND,
+        MessageType.ATTACH_INVOCATION_COMMAND,
+        MessageType.GET_INVOCATION_OUTPUT_COMMAND,
+    }
+)
+"""Commands that name another handler, perhaps in a scope."""
 _PROMISES: Final = frozenset(
     {
         MessageType.GET_PROMISE_COMMAND,

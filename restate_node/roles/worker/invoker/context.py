@@ -11,6 +11,7 @@ from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
+from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.options import InvokerOptions
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.schema import HandlerDefaults, Schema
@@ -29,6 +30,7 @@ class Services:
     journal: JournalCodec
     frames: ServiceCodec
     memory: MemoryBudget
+    cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
 
 
 class Reporter(Protocol):

@@ -246,6 +246,8 @@ class InvocationRun:
             record.idempotency_key,
             place.is_bidirectional,
             argument,
+            scope=record.target.scope,
+            limit_key=record.limit_key,
         )
 
     def _eager_state(

@@ -149,7 +149,9 @@ def test_one_key_asks_one_partition() -> None:
 
     async def scenario(bench: Workers) -> None:
         bench.lead(2)
-        wanted = Restriction(keys=frozenset({"mine"}), services=frozenset({"Counter"}))
+        wanted = Restriction(
+            keys=frozenset({"mine"}), services=frozenset({"Counter"}), is_unscoped=True
+        )
         found = await bench.read(wanted)
         partitions = {request.partition for _, request in bench.asked}
         assert len(partitions) == 1 and {values[0] for values in found} == partitions

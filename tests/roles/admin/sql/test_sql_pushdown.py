@@ -67,6 +67,19 @@ def test_other_columns_are_found() -> None:
     assert restriction_of(STATE, schema, None) == UNRESTRICTED
 
 
+def test_scopes_are_found() -> None:
+    """Goal: a scope, or none, only if the filter demands it. How: table."""
+    scope = pc.field("scope")
+    for expression, restriction in [
+        (scope == text("s"), Restriction(scopes=frozenset({"s"}))),
+        (scope.is_null(), Restriction(is_unscoped=True)),
+        (scope.is_null() | (scope == text("s")), UNRESTRICTED),
+        (scope.is_null() | (text("a") == KEY), UNRESTRICTED),
+        (scope.is_valid(), UNRESTRICTED),
+    ]:
+        assert restriction_of(STATE, schema_of(STATE), expression) == restriction
+
+
 def test_too_many_values_are_not_worth_it() -> None:
     """Goal: a scan does not become thousands of calls. How: one value more than the limit."""
     expression = text("0") == KEY

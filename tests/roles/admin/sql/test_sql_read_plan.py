@@ -31,13 +31,24 @@ def state_of(key: str, service: str | None = None) -> ReadRows:
     ("restriction", "reads"),
     [
         (UNRESTRICTED, [ReadRows(PartitionId(p), "state") for p in range(4)]),
-        (Restriction(keys=frozenset({"a"})), [state_of("a")]),
+        (Restriction(keys=frozenset({"a"}), is_unscoped=True), [state_of("a")]),
         (
-            Restriction(keys=frozenset({"a"}), services=frozenset({"Counter"})),
+            Restriction(keys=frozenset({"a"})),
+            [ReadRows(PartitionId(p), "state", key="a") for p in range(4)],
+        ),
+        (
+            Restriction(keys=frozenset({"a"}), scopes=frozenset({"s"})),
+            [ReadRows(partition_of("s"), "state", key="a", scope="s")],
+        ),
+        (Restriction(scopes=frozenset({"s"})), [ReadRows(partition_of("s"), "state", scope="s")]),
+        (
+            Restriction(keys=frozenset({"a"}), services=frozenset({"Counter"}), is_unscoped=True),
             [state_of("a", "Counter")],
         ),
         (
-            Restriction(keys=frozenset({"b", "a"}), services=frozenset({"Counter", "Log"})),
+            Restriction(
+                keys=frozenset({"b", "a"}), services=frozenset({"Counter", "Log"}), is_unscoped=True
+            ),
             [state_of("a"), state_of("b")],
         ),
         (
@@ -57,7 +68,7 @@ def state_of(key: str, service: str | None = None) -> ReadRows:
     ],
 )
 def test_state_is_read_where_its_key_lives(restriction: Restriction, reads: list[ReadRows]) -> None:
-    """Goal: a key asks one partition, a service all. How: table."""
+    """Goal: a scope or an unscoped key asks one partition, anything else all. How: table."""
     assert plan_reads(STATE, restriction, TABLE) == reads
 
 
