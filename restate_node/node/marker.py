@@ -23,6 +23,12 @@ from restate_node.types.decoding import UNDECODABLE
 MARKER_FILE: Final = ".cluster-marker"
 STORE_OF_RESTATE: Final = "db/CURRENT"
 """Restate's server keeps all partitions in one database, we keep each in its own below `db`."""
+OWN_STORES: Final = tuple(
+    f"{store}/rocksdict-config.json" for store in ("log-store", "replicated-metadata-server")
+)
+"""Only our stores have these files. If an operator starts Restate's server on our data, it replaces
+the marker and then stops. The data is still ours.
+"""
 OLDEST_FORWARD_COMPATIBLE: Final = "1.6.0"
 
 
@@ -63,7 +69,7 @@ def read_marker(
         raise MarkerError(
             f"{directory}/{MARKER_FILE} cannot be read: restore it, or use another base-dir"
         ) from None
-    if marker.node_name is None:
+    if marker.node_name is None and not any(map(disk.exists, OWN_STORES)):
         raise _written_by_restate(directory)
     if (reason := _too_new(marker)) is not None:
         raise MarkerError(f"{directory} has {reason}")
@@ -72,7 +78,7 @@ def read_marker(
             f"{directory} belongs to cluster '{marker.cluster_name}', not to '{cluster_name}': "
             "correct cluster-name or base-dir"
         )
-    if marker.node_name != node_name:
+    if marker.node_name not in (None, node_name):
         raise MarkerError(
             f"{directory} belongs to node '{marker.node_name}', not to '{node_name}': "
             "correct node-name or base-dir"

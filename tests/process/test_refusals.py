@@ -219,3 +219,19 @@ def test_a_directory_of_restates_own_server(tmp_path: Path, name: str) -> None:
     assert str(node.data / "swapped") in line
     assert "Restate's own server" in line and "docs/coming-from-restate.md" in line
     assert contents(node.data) == before
+
+
+def test_our_data_opens_after_restates_server_has_replaced_the_marker(tmp_path: Path) -> None:
+    """Goal: one start of the wrong image does not lock an operator out. How: write the marker as
+    that server does before it stops."""
+    node = NodeProcess(tmp_path, "ours", ["default-num-partitions = 1"])
+    file = node.data / "ours" / ".cluster-marker"
+    try:
+        node.start().wait_ready().terminate()
+        ours = json.loads(file.read_text())
+        fingerprint = {"cluster_fingerprint": ours["cluster_fingerprint"]}
+        file.write_text(json.dumps(json.loads(MARKER_OF_RESTATE) | fingerprint))
+        node.start().wait_ready()
+    finally:
+        end([node])
+    assert json.loads(file.read_text()) == ours
