@@ -33,6 +33,7 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("metadata-server", "metadata_recovery", "The servers of the metadata store (alias: ms)"),
     ("replicated-loglet", "loglet_repair", "Log servers and single loglets"),
     ("snapshots", "snapshots", "Snapshots of partitions"),
+    ("schedules", "schedules", "Handlers that the cluster calls at certain times"),
     ("storage", "storage", "The databases on the disks of the nodes"),
     ("sql", "sql", "Ask in SQL about nodes, logs and partitions"),
     ("why", "why", "The decisions of the control plane about a log or a partition"),

@@ -14,6 +14,7 @@ from restate_node import RESTATE_VERSION, __version__
 from restate_node.node.metrics import registry_of
 from restate_node.node.node import Node
 from restate_node.node.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
+from restate_node.node.schedules import schedule_control
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.invocation_control import InvocationControl
@@ -23,6 +24,7 @@ from restate_node.roles.admin.repair_service import RepairService
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
 from restate_node.roles.admin.rest.cluster import About
 from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.schedule_service import ScheduleService
 from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
@@ -63,6 +65,7 @@ from restate_node.wire.pb.methods import (
     MetadataServerSvc,
     NodeCtlSvc,
     OperatorSvc,
+    SchedulesSvc,
 )
 from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
 from restate_node.wire.pb.operator_pb2 import VerifySnapshotRequest, VerifySnapshotResponse
@@ -122,7 +125,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         recovery = RecoveryHandlers(node.metadata_server)
         rows.append(UnaryHandler(OperatorSvc.RecoverMetadata, recovery.recover))
     if node.has_role(Role.ADMIN):
-        rows += _cluster_ctrl(node)
+        rows += [*_cluster_ctrl(node), *_schedules(node)]
     return rows
 
 
@@ -141,6 +144,7 @@ def admin_api(node: Node) -> AsgiApplication:
             registry=registry,
             patcher=StatePatcher(node.cache, _started(node.membership), node.fabric),
             controls=InvocationControl(_started(node.calls), node.ports.stream()),
+            schedules=schedule_control(node, node.ports.stream()),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,
@@ -343,6 +347,21 @@ def _cluster_ctrl(node: Node) -> list[AnyHandler]:
         ),
         _late(ctrl, service.SyncEpochMetadata, ClusterCtrl.sync_epoch_metadata),
         StreamHandler(service.Query, query, QUERY_TIMEOUT_MS),
+    ]
+
+
+def _schedules(node: Node) -> list[AnyHandler]:
+    def service() -> ScheduleService:
+        _started(node.calls)
+        return ScheduleService(schedule_control(node, node.ports.stream()))
+
+    return [
+        _late(service, SchedulesSvc.Create, ScheduleService.create),
+        _late(service, SchedulesSvc.List, ScheduleService.list),
+        _late(service, SchedulesSvc.Pause, ScheduleService.pause),
+        _late(service, SchedulesSvc.Resume, ScheduleService.resume),
+        _late(service, SchedulesSvc.Delete, ScheduleService.delete),
+        _late(service, SchedulesSvc.RunNow, ScheduleService.run_now),
     ]
 
 

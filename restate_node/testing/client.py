@@ -35,6 +35,7 @@ from restate_node.testing.errors import (
     TestingError,
 )
 from restate_node.testing.machines import Machine, Machines
+from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SqlTable
@@ -102,6 +103,7 @@ class Client:
 
     def __init__(self, machines: Machines) -> None:
         self._machines = machines
+        self.schedules = ScheduleClient(self._ask)
         self.asked = 0
         """Number of requests. Changes while something happens."""
 

@@ -25,6 +25,7 @@ class Format(IntEnum):
     lie beside the rows of their invocations (`protocol.partition.large_results`), and arguments of
     clients above 1 MiB come in pieces (`protocol.partition.argument_table`).
     Calls have scopes and limit keys (`types.scopes`).
+    Schedules (`types.schedules`).
     """
 
 

@@ -31,6 +31,7 @@ from restate_node.types.invocations import Failure, Invocation, Outcome, RawInvo
 from restate_node.types.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import KeyRange
+from restate_node.types.schedules import Change, Moment
 from restate_node.types.targets import TargetKind
 
 PRODUCER_ID_BYTES: Final = 16
@@ -267,6 +268,31 @@ class TruncateOutbox(Whole, frozen=True, tag="truncate-outbox"):
     up_to: int
 
 
+# ---------------------------------------------------------------- schedules, since format 2
+
+
+class ChangeSchedule(Whole, frozen=True, tag="change-schedule"):
+    """An operator's request. `ticket` identifies the caller that gets the result."""
+
+    ticket: int
+    name: str
+    change: Change
+
+
+class AdvanceSchedule(Whole, frozen=True, tag="advance-schedule"):
+    """The timer of a schedule is due. The leader has computed the moment to run and the next one,
+    and has looked up the handler: replicas may have different time zone data and schemas.
+    """
+
+    timer: bytes
+    run_ms: int | None
+    next: Moment | None
+    kind: TargetKind
+    retention: Retention
+    problem: str | None = None
+    """Why the leader cannot compute moments. The schedule pauses."""
+
+
 Command: TypeAlias = (
     AnnounceLeader
     | PatchState
@@ -281,6 +307,8 @@ Command: TypeAlias = (
     | Terminate
     | Operate
     | FireTimer
+    | ChangeSchedule
+    | AdvanceSchedule
     | TruncateOutbox
 )
 

@@ -18,7 +18,7 @@ from typing import assert_never
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
 from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.commands import notifications, operate
+from restate_node.protocol.partition.commands import notifications, operate, schedules
 from restate_node.protocol.partition.commands.announce_leader import announce_leader
 from restate_node.protocol.partition.commands.arguments import keep_piece
 from restate_node.protocol.partition.commands.invoke import invoke
@@ -90,6 +90,10 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
             patch_state_in_turn(machine, partition_key, command)
         case wal.PatchState():
             patch_state(machine, partition_key, command)
+        case wal.ChangeSchedule():
+            schedules.change_schedule(machine, command)
+        case wal.AdvanceSchedule():
+            schedules.advance_schedule(machine, command)
         case wal.AnnounceLeader():
             announce_leader(machine, command)
         case wal.UpdateDurability():

@@ -14,6 +14,7 @@ from restate_node.types.invocation_messages import ControlStatus
 from restate_node.types.invocations import Outcome, RawInvocationId
 from restate_node.types.journal import Entry
 from restate_node.types.offsets import Lsn
+from restate_node.types.schedules import ScheduleChanged
 from restate_node.types.targets import Target
 
 
@@ -157,4 +158,5 @@ Effect: TypeAlias = (
     | TimerSet
     | MessageSent
     | Operated
+    | ScheduleChanged
 )

@@ -24,6 +24,7 @@
     pr | owner | name                      a promise of a workflow       PromiseRecord
     ti | unix ms u64 | kind u8 | invocation | number u32      a timer    (nothing)
     ob | number u64                        a message to another partition OutboxMessage
+    sc | …   sn | …                        see `schedule_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 

@@ -39,6 +39,8 @@ class TimerKind(IntEnum):
     FORGET_JOURNAL = 3
     FORGET_ARGUMENT = 4
     """The pieces of an argument whose call did not come."""
+    SCHEDULE = 8
+    """The next moment of a schedule, whose address stands for the invocation. Since format 2."""
 
 
 @dataclass(frozen=True, slots=True)

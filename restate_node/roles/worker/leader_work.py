@@ -48,6 +48,7 @@ from restate_node.roles.worker.invocation_rows import View
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.outbox import Outbox
 from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.schedules import Schedules
 from restate_node.roles.worker.submissions import SWEEP_S, Submissions
 from restate_node.roles.worker.term import OnCommitted, Term
 from restate_node.roles.worker.timers import Timers
@@ -78,6 +79,7 @@ from restate_node.types.offsets import Lsn
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
 from restate_node.types.processor_messages import PatchState, Proposed
+from restate_node.types.schedules import ScheduleChanged
 from restate_node.types.targets import TargetKind
 
 TICKET_BYTES: Final = 16
@@ -103,7 +105,8 @@ class LeaderWork:
         self._loop = asyncio.get_running_loop()
         self._submissions = Submissions()
         self._unknown = UnknownInvocations(store, self._attach)
-        self._timers = Timers(store, term, context.clock)
+        self.schedules = Schedules(store, term, services)
+        self._timers = Timers(store, term, context.clock, self.schedules)
         self._outbox = Outbox(partition, store, term, context.log, services.partition_table)
         self.invoker = Invoker(store, services, self, context.tasks, context.clock, context.rng)
         self._tasks: list[asyncio.Task[None]] = []
@@ -136,6 +139,7 @@ class LeaderWork:
         reason = f"partition {self._partition.id} is no longer led by this node"
         self._submissions.close(reason)
         self._unknown.close(reason)
+        self.schedules.close(reason)
 
     def applied(self, effects: list[Effect]) -> None:
         """React to the effects of applied records."""
@@ -161,6 +165,8 @@ class LeaderWork:
                     self.invoker.go_on(invocation, run)
                 case Operated():
                     self._submissions.operated(effect)
+                case ScheduleChanged():
+                    self.schedules.changed(effect)
                 case _:
                     pass
         self._timers.applied()

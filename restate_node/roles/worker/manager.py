@@ -61,6 +61,7 @@ from restate_node.types.processor_messages import (
     RunMode,
     SnapshotCreated,
 )
+from restate_node.types.schedules import ReadSchedules, SubmitScheduleChange
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import decode_epoch_metadata
@@ -113,6 +114,8 @@ class PartitionManager:
         self._router.on(AttachInvocation, self._on_attach)
         self._router.on(NotifyInvocation, self._on_notify)
         self._router.on(ControlInvocation, self._on_control_invocation)
+        self._router.on(SubmitScheduleChange, self._on_schedule_change)
+        self._router.on(ReadSchedules, self._on_read_schedules)
         self._router.serve(ReadRows, self._serve_read_rows)
         remove_leftovers(self._context.disk)
         tasks = self._context.tasks
@@ -188,6 +191,12 @@ class PartitionManager:
 
     def _on_control_invocation(self, _: Peer, request: ControlInvocation, reply: Reply) -> None:
         self._processor(request.partition).work.control(request, reply)
+
+    def _on_schedule_change(self, _: Peer, request: SubmitScheduleChange, reply: Reply) -> None:
+        self._processor(request.partition).work.schedules.change(request, reply)
+
+    def _on_read_schedules(self, _: Peer, request: ReadSchedules, reply: Reply) -> None:
+        reply(self._processor(request.partition).work.schedules.read(request))
 
     async def _serve_read_rows(self, _: Peer, request: ReadRows) -> Rows:
         """Read one page at a time. After each page but the first of a query, pause for as long as

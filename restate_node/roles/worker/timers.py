@@ -5,6 +5,8 @@
 
 All timers are in the table. In memory are only the timers that were proposed and are not applied
 yet, so that none is proposed twice. A timer never fires early by the clock of the cluster.
+
+For the timer of a schedule, the leader proposes its next step instead (`roles.worker.schedules`).
 """
 
 from __future__ import annotations
@@ -12,14 +14,17 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.protocol.partition.timer_table import first_timers
+from restate_node.protocol.partition.timer_table import TimerKind, first_timers
 from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.schedules import Schedules
 from restate_node.roles.worker.term import Term
 from restate_node.runtime.ports import Clock
 from restate_node.types.invocations import partition_key_of_id
 from restate_node.types.wal import FireTimer
 
 ROWS_MAX: Final = 512
+STEPS_MAX: Final = 16
+"""Steps of schedules in one look. Each takes up to a millisecond."""
 SLEEP_MAX_S: Final = 10.0
 """Wall clocks jump: look again now and then."""
 FULL_PAUSE_S: Final = 0.05
@@ -29,7 +34,10 @@ FULL_PAUSE_S: Final = 0.05
 class Timers:
     """One term's watch over the timers."""
 
-    def __init__(self, store: PartitionStore, term: Term, clock: Clock) -> None:
+    def __init__(
+        self, store: PartitionStore, term: Term, clock: Clock, schedules: Schedules
+    ) -> None:
+        self._schedules = schedules
         self._store = store
         self._term = term
         self._clock = clock
@@ -76,13 +84,18 @@ class Timers:
         self._proposed &= {timer.key for timer in timers}
         self._next_ms = None
         self._is_late = bool(timers) and timers[0].at_ms <= now_ms
+        steps = 0
         for timer in timers:
             if timer.at_ms > now_ms:
                 self._next_ms = timer.at_ms
                 return min(SLEEP_MAX_S, (timer.at_ms - now_ms) / 1000 + 0.001)
-            if self._term.is_full:
+            if self._term.is_full or steps >= STEPS_MAX:
                 return FULL_PAUSE_S
-            if timer.key not in self._proposed:
-                self._proposed.add(timer.key)
-                self._term.propose(partition_key_of_id(timer.invocation), FireTimer(timer.key))
+            if timer.key in self._proposed:
+                continue
+            self._proposed.add(timer.key)
+            is_step = timer.kind is TimerKind.SCHEDULE
+            steps += is_step
+            command = self._schedules.step(timer, now_ms) if is_step else FireTimer(timer.key)
+            self._term.propose(partition_key_of_id(timer.invocation), command)
         return SLEEP_MAX_S if self._proposed else None

@@ -14,6 +14,7 @@ from restate_node.wire.pb import (
     metadata_server_svc_pb2,
     node_ctl_svc_pb2,
     operator_pb2,
+    schedules_pb2,
 )
 
 
@@ -296,4 +297,45 @@ class OperatorSvc:
         "RecoverMetadata",
         operator_pb2.RecoverMetadataRequest,
         operator_pb2.RecoverMetadataResponse,
+    )
+
+
+class SchedulesSvc:
+    """`restate_node.schedules.SchedulesSvc`."""
+
+    Create: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "Create",
+        schedules_pb2.Document,
+        schedules_pb2.Document,
+    )
+    List: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "List",
+        schedules_pb2.Named,
+        schedules_pb2.Document,
+    )
+    Pause: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "Pause",
+        schedules_pb2.Named,
+        schedules_pb2.Document,
+    )
+    Resume: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "Resume",
+        schedules_pb2.Named,
+        schedules_pb2.Document,
+    )
+    Delete: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "Delete",
+        schedules_pb2.Named,
+        schedules_pb2.Document,
+    )
+    RunNow: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "RunNow",
+        schedules_pb2.Named,
+        schedules_pb2.Document,
     )

@@ -6,6 +6,7 @@ from typing import assert_never
 
 from restate_node.protocol.partition.commands.arguments import forget_argument
 from restate_node.protocol.partition.commands.operate import cancel
+from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.invocation_table import (
     Stage,
     Waiter,
@@ -44,6 +45,8 @@ def take_signal(machine: Machine, command: Notify) -> None:
 def take_response(machine: Machine, command: Respond) -> None:
     """Deliver the outcome of another invocation. No effect if the receiver has ended."""
     record = read_invocation(machine.rows, command.invocation)
+    if record is None:
+        end_run(machine, command)
     if record is None or record.stage is Stage.COMPLETED:
         return
     if command.life is not None and command.life != record.random_seed:
@@ -85,6 +88,8 @@ def fire_timer(machine: Machine, command: FireTimer) -> None:
             _forget(machine, timer)
         case TimerKind.FORGET_ARGUMENT:
             forget_argument(machine, timer)
+        case TimerKind.SCHEDULE:
+            raise AssertionError("the leader proposes AdvanceSchedule for these timers")
         case _:
             assert_never(timer.kind)
 

@@ -4,6 +4,7 @@
     /deployments …                                   rest.deployments
     /services …                                      rest.services
     /invocations …                                   rest.invocations
+    /schedules …                                     rest.schedules
     /query                                           the handler in `AdminSources`
 
 Tools may put the version of the API that they use before a path: `/v3/deployments`. All supported
@@ -38,8 +39,10 @@ from restate_node.roles.admin.rest.cluster import (
 from restate_node.roles.admin.rest.deployments import Deployments
 from restate_node.roles.admin.rest.exchange import Handler, RequestRefused, answering, json_response
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
+from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.runtime.watch import Watch
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.schema import HandlerDefaults
@@ -64,6 +67,7 @@ class AdminSources:
     page_rule: PageRule
     query: Handler | None = None
     """Answers `POST /query`; None: this node serves no queries."""
+    schedules: ScheduleControl | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
 
@@ -168,6 +172,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         AdminPath(
             "DELETE", "/invocations/{invocation}", invocations.terminate, "?mode=cancel|kill"
         ),
+        *(_schedule_paths(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
         AdminPath("POST", "/query", sources.query or _no_queries, "Rows of a query in SQL"),
         AdminPath("GET", "/subscriptions", cluster.no_subscriptions, "Kafka is not supported"),
         AdminPath("POST", "/subscriptions", cluster.no_kafka, "Kafka is not supported"),
@@ -186,6 +191,19 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         AdminPath("POST", "/limits/rules/bulk-delete", cluster.no_rules, "Rules are not supported"),
         AdminPath("POST", "/vqueues/{id}/pause", cluster.no_queues, "There are no such queues"),
         AdminPath("POST", "/vqueues/{id}/resume", cluster.no_queues, "There are no such queues"),
+    ]
+
+
+def _schedule_paths(routes: ScheduleRoutes) -> list[AdminPath]:
+    one = "/schedules/{schedule}"
+    return [
+        AdminPath("POST", "/schedules", routes.create, "Create a schedule"),
+        AdminPath("GET", "/schedules", routes.list, "A page of schedules"),
+        AdminPath("GET", one, routes.get, "One schedule"),
+        AdminPath("DELETE", one, routes.delete, "Remove a schedule"),
+        AdminPath("POST", f"{one}/pause", routes.pause, "Start no more runs"),
+        AdminPath("POST", f"{one}/resume", routes.resume, "Continue with the next moment"),
+        AdminPath("POST", f"{one}/run-now", routes.run_now, "Add one run"),
     ]
 
 

@@ -1,0 +1,212 @@
+"""`restatectl schedules`: handlers that the cluster calls at certain times."""
+
+from __future__ import annotations
+
+import secrets
+from datetime import datetime
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+import typer
+
+from restate_node.ctl.columns import Column, Columns, Moment, via
+from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.connection import CallsFailed
+from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.render import Report
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.grpc_methods import Request, UnaryMethod
+from restate_node.types.nodes import Role
+from restate_node.types.schedule_documents import SchedulePage, ScheduleRun, ScheduleView
+from restate_node.types.schedules import TICKET_BITS, CatchUp, Overlap, unix_ms_of
+from restate_node.wire.pb.methods import SchedulesSvc
+from restate_node.wire.pb.schedules_pb2 import Document, Named
+
+Answer = TypeVar("Answer")
+Name = Annotated[str, typer.Argument(metavar="NAME")]
+
+_REFUSALS = ("INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION")
+
+
+def _when(view: ScheduleView) -> str:
+    return f"every {view.every}" if view.cron is None else f"{view.cron} ({view.time_zone})"
+
+
+def _moment(time: datetime) -> Moment:
+    return Moment(unix_ms_of(time))
+
+
+def _option(metavar: str, text: str) -> Any:
+    return typer.Option(metavar=metavar, help=text)
+
+
+COLUMNS = Columns[ScheduleView](
+    Column("NAME", "", "name"),
+    Column("TARGET", "", "target"),
+    Column("WHEN", "", _when),
+    Column("STATUS", "", "status"),
+    Column("NEXT", "", via("next_run_at", _moment)),
+    Column("STARTED", "", "started"),
+    Column("SKIPPED", "", "skipped"),
+    Column("QUEUED", "", "queued"),
+    Column(
+        "RUNNING", "", lambda view: view.last_run if view.running else None, "{0.invocation_id}"
+    ),
+)
+"""Only of the table. The JSON is that of the admin API."""
+
+app = noun("Handlers that the cluster calls at certain times.")
+
+
+@command(app, "list")
+async def list_schedules(session: Session) -> Report:
+    """All schedules, with their next runs.
+
+    \b
+    Example:
+      restatectl schedules list
+
+    \b
+    JSON:
+      {"schedules": [as GET /schedules/NAME of the admin API]}
+    """
+    views: list[ScheduleView] = []
+    first = ""
+    while first is not None:
+        page = await _ask(session, SchedulesSvc.List, Named(name=first), SchedulePage)
+        views += page.schedules
+        first = page.next
+    notes = [f"{view.name} is paused: {view.problem}" for view in views if view.problem]
+    table = COLUMNS.table(views, session.times) if views else "There are no schedules."
+    return Report({"schedules": msgspec.to_builtins(views)}, (table, *notes))
+
+
+@command(app, "create")
+async def create(
+    session: Session,
+    name: Name,
+    target: Annotated[str, typer.Argument(metavar="SERVICE[/KEY]/HANDLER")],
+    *,
+    cron: Annotated[str | None, _option("EXPRESSION", "Such as '30 2 * * MON-FRI'.")] = None,
+    every: Annotated[str | None, _option("DURATION", "An interval instead, such as 15m.")] = None,
+    time_zone: Annotated[str, _option("ZONE", "Of the cron expression.")] = "UTC",
+    body: Annotated[str | None, _option("JSON", "The argument of the handler.")] = None,
+    overlap: Annotated[
+        Overlap | None,
+        typer.Option(help="If the last run has not ended. [default: skip; queue to catch up all]"),
+    ] = None,
+    catch_up: Annotated[CatchUp, typer.Option(help="Which missed moments get a run.")] = "last",
+    jitter: Annotated[str, _option("DURATION", "Delay each run by up to this time.")] = "0s",
+    start: Annotated[str | None, _option("TIME", "Such as 2030-01-31T06:00:00Z.")] = None,
+    end: Annotated[str | None, _option("TIME", "No moment lies after it.")] = None,
+    scope: Annotated[str | None, _option("NAME", "The scope of the runs.")] = None,
+    limit_key: Annotated[str | None, _option("KEY", "Their limit key in that scope.")] = None,
+) -> Report:
+    """Create a schedule. If an equal one exists, nothing changes.
+
+    \b
+    Example:
+      restatectl schedules create nightly Reports/send --cron '30 2 * * *' --body '"sales"'
+
+    \b
+    JSON:
+      as POST /schedules of the admin API
+    """
+    if (cron is None) == (every is None):
+        raise UsageError("give either --cron or --every")
+    call = {"target": target, "scope": scope, "limit_key": limit_key, **_body(body)}
+    timing = {"cron": cron, "every": every, "time_zone": time_zone, "start": start, "end": end}
+    policies = {"overlap": overlap, "catch_up": catch_up, "jitter": jitter}
+    request = Document(json=msgspec.json.encode({"name": name, **call, **timing, **policies}))
+    return _report(session, await _ask(session, SchedulesSvc.Create, request, ScheduleView))
+
+
+@command(app, "pause")
+async def pause(session: Session, name: Name) -> Report:
+    """Start no more runs. A run that has started continues, and queued runs are dropped.
+
+    \b
+    Example:
+      restatectl schedules pause nightly
+
+    \b
+    JSON:
+      as `schedules create`
+    """
+    return _report(session, await _ask(session, SchedulesSvc.Pause, Named(name=name), ScheduleView))
+
+
+@command(app, "resume")
+async def resume(session: Session, name: Name) -> Report:
+    """Continue with the next moment. Moments during the pause get no run.
+
+    \b
+    Example:
+      restatectl schedules resume nightly
+
+    \b
+    JSON:
+      as `schedules create`
+    """
+    view = await _ask(session, SchedulesSvc.Resume, Named(name=name), ScheduleView)
+    return _report(session, view)
+
+
+@command(app, "delete")
+async def delete(session: Session, name: Name) -> Report:
+    """Remove a schedule. A run that has started continues.
+
+    \b
+    Example:
+      restatectl schedules delete nightly --yes
+
+    \b
+    JSON:
+      {"deleted"}
+    """
+    session.require(f"Delete schedule {name}?")
+    await _ask(session, SchedulesSvc.Delete, Named(name=name), type(None))
+    return Report({"deleted": name}, (f"Deleted schedule {name}",))
+
+
+@command(app, "run-now")
+async def run_now(session: Session, name: Name) -> Report:
+    """Add one run, also to a paused schedule. The schedule's overlap policy applies.
+
+    \b
+    Example:
+      restatectl schedules run-now nightly
+
+    \b
+    JSON:
+      {"moment", "invocation_id"}
+    """
+    request = Named(name=name, ticket=secrets.randbits(TICKET_BITS))
+    run = await _ask(session, SchedulesSvc.RunNow, request, ScheduleRun)
+    return Report(msgspec.to_builtins(run), (f"Added run {run.invocation_id}",))
+
+
+def _body(text: str | None) -> dict[str, Any]:
+    try:
+        return {} if text is None else {"body": msgspec.json.decode(text)}
+    except UNDECODABLE as error:
+        raise UsageError(f"--body: {error}; write a string as '\"text\"'") from None
+
+
+def _report(session: Session, view: ScheduleView) -> Report:
+    return Report(msgspec.to_builtins(view), (COLUMNS.table([view], session.times),))
+
+
+async def _ask(
+    session: Session, method: UnaryMethod[Request, Document], request: Request, shape: type[Answer]
+) -> Answer:
+    try:
+        answer = await session.cluster.try_each(method, request, Role.ADMIN)
+    except CallsFailed as failed:
+        for failure in failed.failures:
+            if failure.status in _REFUSALS:
+                raise CtlError(failure.reason) from None
+        if failed.last_is("UNIMPLEMENTED"):
+            raise CtlError("the nodes of this cluster have no schedules: upgrade them") from None
+        raise
+    return msgspec.json.decode(answer.json, type=shape)

@@ -1,0 +1,32 @@
+"""Composes the control of schedules. It checks bodies by the rules of the ingress."""
+
+from __future__ import annotations
+
+import random
+
+from restate_node.node.node import Node
+from restate_node.protocol.schedules.runs import CONTENT_TYPE
+from restate_node.protocol.schedules.timetable import InvalidSchedule
+from restate_node.roles.admin.schedules import ScheduleControl
+from restate_node.roles.http_ingress.answers import Refused
+from restate_node.roles.http_ingress.content import check_input
+from restate_node.types.schema import ResolvedHandler
+
+
+def schedule_control(node: Node, rng: random.Random) -> ScheduleControl:
+    """For a node that is ready."""
+    assert node.calls is not None, "a node that is ready has them"
+
+    def handler(service: str, name: str, argument: bytes) -> ResolvedHandler:
+        found = node.cache.schema.value.handler(service, name, node.handler_defaults)
+        if found is None:
+            raise InvalidSchedule(
+                f"no service {service!r} has a handler {name!r}: register its deployment first"
+            )
+        try:
+            check_input(found.input, CONTENT_TYPE if argument else None, argument)
+        except Refused as refused:
+            raise InvalidSchedule(f"the handler does not accept this body: {refused}") from None
+        return found
+
+    return ScheduleControl(node.calls, handler, node.record_limit.cluster_format, node.clock, rng)

@@ -1,0 +1,198 @@
+"""Schedules: changes by operators, moments that are due, and runs that end.
+
+    timer ─▶ leader ─▶ AdvanceSchedule ─▶ overlap? ─▶ Invoke, AttachTo ─▶ partition of the run
+      ▲                      │               └▶ queue ◀── Respond ◀────────────┘
+      └──── next moment ─────┘
+
+Each moment gets at most one run (T1). One transaction replaces the timer and sends the invocation,
+and the outbox delivers it once. So this does not depend on the retention of idempotency keys.
+
+Nothing here computes a moment: the records contain them (`protocol.schedules.timetable`).
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias, assert_never
+
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.schedule_table import (
+    address_of,
+    read_schedule,
+    schedule_at,
+    write_schedule,
+)
+from restate_node.protocol.partition.timer_table import Timer, TimerKind, read_timer, without_timer
+from restate_node.protocol.schedules.runs import invocation_of, seed_of
+from restate_node.types import wal
+from restate_node.types.invocations import partition_key_of_id
+from restate_node.types.journal import CANCEL_SIGNAL, SignalIndex
+from restate_node.types.schedules import (
+    ChangeStatus,
+    Create,
+    Delete,
+    Pause,
+    Resume,
+    Run,
+    RunNow,
+    ScheduleChanged,
+    ScheduleRecord,
+)
+
+QUEUED_MAX: Final = 100
+"""A schedule with a full queue has no timer. It misses moments, as if the cluster were down."""
+REQUESTED_MAX: Final = 16
+_TIMER_NUMBERS: Final = 1 << 32
+
+_Changed: TypeAlias = tuple[ChangeStatus, ScheduleRecord | None]
+
+
+def change_schedule(machine: Machine, command: wal.ChangeSchedule) -> None:
+    """Execute or refuse an operator's change, and send the result to the caller."""
+    before = read_schedule(machine.rows, command.name)
+    status, record = _change(machine, command, before)
+    _store(machine, command.name, before, record)
+    machine.effects.append(ScheduleChanged(command.ticket, status, record))
+
+
+def advance_schedule(machine: Machine, command: wal.AdvanceSchedule) -> None:
+    """Take the step that the leader has decided, unless its timer is gone."""
+    timer = read_timer(machine.rows, command.timer)
+    if timer is None:
+        return
+    before = schedule_at(machine.rows, timer.invocation)
+    assert before is not None, "a timer is removed with its schedule"
+    schedule = replace(before.schedule, target=replace(before.schedule.target, kind=command.kind))
+    record = before.with_(schedule=schedule, retention=command.retention, next=command.next)
+    if command.problem is not None:
+        record = _pause(record).with_(problem=command.problem)
+    elif command.run_ms is not None:
+        record = _offer(machine, record, Run(command.run_ms))
+    _store(machine, schedule.name, before, record)
+
+
+def end_run(machine: Machine, response: wal.Respond) -> None:
+    """If the response says that the last run of a schedule has ended, start the next queued one."""
+    before = schedule_at(machine.rows, response.invocation)
+    if before is None or before.running is None or seed_of(before.running) != response.life:
+        return
+    record = before.with_(running=None, queue=before.queue[1:])
+    if before.queue:
+        record = _start(machine, record, before.queue[0])
+    _store(machine, record.schedule.name, before, record)
+
+
+# ---------------------------------------------------------------- changes
+
+
+def _change(
+    machine: Machine, command: wal.ChangeSchedule, record: ScheduleRecord | None
+) -> _Changed:
+    change = command.change
+    if record is None:
+        if not isinstance(change, Create):
+            return ChangeStatus.NOT_FOUND, None
+        number = command.ticket % _TIMER_NUMBERS
+        created = ScheduleRecord(change.schedule, change.retention, change.first, number)
+        return ChangeStatus.DONE, created
+    match change:
+        case Create():
+            is_same = change.schedule == record.schedule
+            return ChangeStatus.ALREADY if is_same else ChangeStatus.DIFFERS, record
+        case Pause() if record.is_paused:
+            return ChangeStatus.ALREADY, record
+        case Pause():
+            return ChangeStatus.DONE, _pause(record)
+        case Resume():
+            return _resume(record, change)
+        case Delete():
+            return ChangeStatus.DONE, None
+        case RunNow():
+            return _run_now(machine, record, Run(machine.now_ms, command.ticket))
+        case _:
+            assert_never(change)
+
+
+def _pause(record: ScheduleRecord) -> ScheduleRecord:
+    return _skip_queued(record).with_(is_paused=True)
+
+
+def _resume(record: ScheduleRecord, change: Resume) -> _Changed:
+    if change.timing != record.schedule.timing:
+        return ChangeStatus.DIFFERS, record
+    if not record.is_paused:
+        return ChangeStatus.ALREADY, record
+    later = None
+    if record.next is not None and change.next is not None:
+        # The caller's clock may be behind, and name a moment that has had its run.
+        later = max(record.next, change.next, key=lambda moment: moment.at_ms)
+    return ChangeStatus.DONE, record.with_(is_paused=False, problem=None, next=later)
+
+
+def _run_now(machine: Machine, record: ScheduleRecord, run: Run) -> _Changed:
+    if any(earlier.ticket == run.ticket for earlier in record.requested):
+        return ChangeStatus.ALREADY, record
+    may_wait = record.schedule.overlap != "skip" and len(record.queue) < QUEUED_MAX
+    if record.running is not None and not may_wait:
+        return ChangeStatus.BUSY, record
+    requested = (*record.requested, run)[-REQUESTED_MAX:]
+    return ChangeStatus.DONE, _offer(machine, record.with_(requested=requested), run)
+
+
+# ---------------------------------------------------------------- runs
+
+
+def _offer(machine: Machine, record: ScheduleRecord, run: Run) -> ScheduleRecord:
+    """Start, queue or skip a run."""
+    overlap, running = record.schedule.overlap, record.running
+    if running is None or overlap == "allow":
+        return _start(machine, record, run)
+    match overlap:
+        case "skip":
+            return record.with_(skipped_count=record.skipped_count + 1)
+        case "queue":
+            return record.with_(queue=(*record.queue, run))
+        case "cancel":
+            if not record.queue:  # a second signal would interrupt the handler's compensation
+                signal = machine.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
+                machine.send(partition_key_of_id(running), wal.Notify(running, signal))
+            return _skip_queued(record).with_(queue=(run,))
+        case _:
+            assert_never(overlap)
+
+
+def _skip_queued(record: ScheduleRecord) -> ScheduleRecord:
+    return record.with_(queue=(), skipped_count=record.skipped_count + len(record.queue))
+
+
+def _start(machine: Machine, record: ScheduleRecord, run: Run) -> ScheduleRecord:
+    call = invocation_of(record, run)
+    key, address = partition_key_of_id(call.id), address_of(record.schedule.name)
+    machine.send(key, wal.Invoke(call))
+    machine.send(key, wal.AttachTo(call.id, address, 0, wait=True, life=call.random_seed))
+    return record.with_(last=run, running=call.id, started_count=record.started_count + 1)
+
+
+# ---------------------------------------------------------------- rows
+
+
+def _store(
+    machine: Machine, name: str, before: ScheduleRecord | None, record: ScheduleRecord | None
+) -> None:
+    """Write the schedule, and the timer that follows from it."""
+    old, new = _timer_of(before), _timer_of(record)
+    if old is not None and old != new:
+        machine.put(without_timer(old.key))
+    if new is not None and old != new:
+        machine.set_timer(new)
+    if record is not None and old is not None and new is None:
+        record = record.with_(timer_number=(record.timer_number + 1) % _TIMER_NUMBERS)
+    machine.put(*write_schedule(name, record))
+
+
+def _timer_of(record: ScheduleRecord | None) -> Timer | None:
+    if record is None or record.next is None or record.is_paused or len(record.queue) >= QUEUED_MAX:
+        return None
+    address = address_of(record.schedule.name)
+    return Timer(record.next.due_ms, TimerKind.SCHEDULE, address, record.timer_number)

@@ -1,0 +1,169 @@
+"""Checks the schedules that users write, and shows stored ones in the same terms.
+
+Driven by `roles.admin.schedules`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import datetime
+from typing import Final, TypeAlias
+
+import msgspec
+
+from restate_node.protocol.schedules.runs import invocation_of
+from restate_node.protocol.schedules.timetable import (
+    INTERVAL_MS_MIN,
+    TIME_MS_MAX,
+    InvalidSchedule,
+    Timetable,
+    Zones,
+)
+from restate_node.types.durations import duration_text, parse_duration_ms
+from restate_node.types.invocations import id_text
+from restate_node.types.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
+from restate_node.types.schedules import (
+    Create,
+    Overlap,
+    Run,
+    Schedule,
+    ScheduleRecord,
+    Timing,
+    unix_ms_of,
+    utc_of,
+)
+from restate_node.types.schema import ResolvedHandler
+from restate_node.types.scopes import BadScope, parse_limit_key, parse_scope
+from restate_node.types.targets import Target
+
+BODY_BYTES_MAX: Final = 32 * 1024
+TEXT_CHARACTERS_MAX: Final = 512
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+
+Handlers: TypeAlias = Callable[[str, str, bytes], ResolvedHandler]
+"""Finds a handler of a service that accepts this argument, or raises InvalidSchedule."""
+
+
+def creation_of(new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int) -> Create:
+    """The change that creates the schedule. Raises InvalidSchedule."""
+    _check_texts(new)
+    timing, argument = _timing(new), _argument(new)
+    first = Timetable(new.name, timing, zones).after(now_ms)
+    if first is None:
+        raise InvalidSchedule("the schedule has no moment in the future: check its rule and end")
+    service, *key, name = new.target.split("/")
+    handler = handlers(service, name, argument)
+    if bool(key) != handler.kind.is_keyed:
+        form = f"{service}/{name}" if key else f"{service}/KEY/{name}"
+        raise InvalidSchedule(f"invalid target {new.target!r}: write {form}")
+    target = Target(handler.kind, service, name, "/".join(key), new.scope)
+    schedule = Schedule(new.name, timing, target, argument, _overlap(new), _limit_key(new))
+    return Create(schedule, handler.retention(), first)
+
+
+def view_of(record: ScheduleRecord) -> ScheduleView:
+    """What users see of a schedule."""
+    schedule, timing = record.schedule, record.schedule.timing
+    upcoming = None if record.is_paused else record.next
+    return ScheduleView(
+        name=schedule.name,
+        target=str(schedule.target),
+        body=msgspec.json.decode(schedule.argument) if schedule.argument else msgspec.UNSET,
+        scope=schedule.target.scope,
+        limit_key=schedule.limit_key,
+        cron=timing.rule if isinstance(timing.rule, str) else None,
+        every=duration_text(timing.rule) if isinstance(timing.rule, int) else None,
+        time_zone=timing.time_zone,
+        start=None if timing.start_ms is None else utc_of(timing.start_ms),
+        end=None if timing.end_ms is None else utc_of(timing.end_ms),
+        jitter=duration_text(timing.jitter_ms),
+        overlap=schedule.overlap,
+        catch_up=timing.catch_up,
+        status="ended" if record.next is None else "paused" if record.is_paused else "active",
+        problem=record.problem,
+        next_run_at=None if upcoming is None else utc_of(upcoming.due_ms),
+        last_run=None if record.last is None else view_of_run(record, record.last),
+        running=record.running is not None,
+        queued=len(record.queue),
+        started=record.started_count,
+        skipped=record.skipped_count,
+    )
+
+
+def view_of_run(record: ScheduleRecord, run: Run) -> ScheduleRun:
+    """What users see of a run."""
+    return ScheduleRun(utc_of(run.at_ms), id_text(invocation_of(record, run).id))
+
+
+def _check_texts(new: NewSchedule) -> None:
+    if not NAME.fullmatch(new.name):
+        raise InvalidSchedule(
+            "invalid name: write up to 128 letters, digits, '_', '.' and '-', "
+            "and begin with a letter or digit"
+        )
+    for field, text in (("target", new.target), ("cron", new.cron), ("time_zone", new.time_zone)):
+        if len(text or "") > TEXT_CHARACTERS_MAX:
+            raise InvalidSchedule(f"{field} is longer than {TEXT_CHARACTERS_MAX} characters")
+    if "/" not in new.target:
+        raise InvalidSchedule("invalid target: write Service/handler or Service/key/handler")
+
+
+def _timing(new: NewSchedule) -> Timing:
+    if new.time_zone == "localtime":
+        raise InvalidSchedule("nodes may differ in their local time: name the time zone")
+    start_ms, end_ms = _time_ms("start", new.start), _time_ms("end", new.end)
+    jitter_ms = _duration_ms("jitter", new.jitter)
+    return Timing(_rule(new), new.time_zone, start_ms, end_ms, jitter_ms, new.catch_up)
+
+
+def _rule(new: NewSchedule) -> str | int:
+    if new.cron is not None and new.every is None:
+        return " ".join(new.cron.split())
+    if new.cron is not None or new.every is None:
+        raise InvalidSchedule("give either cron or every")
+    if new.time_zone != "UTC":
+        raise InvalidSchedule("an interval has no time zone: use cron for local times")
+    interval_ms = _duration_ms("every", new.every)
+    if interval_ms < INTERVAL_MS_MIN:
+        raise InvalidSchedule(f"every must be at least {duration_text(INTERVAL_MS_MIN)}")
+    return interval_ms
+
+
+def _overlap(new: NewSchedule) -> Overlap:
+    if new.catch_up != "all":
+        return new.overlap or "skip"
+    if new.overlap in ("skip", "cancel"):
+        raise InvalidSchedule(
+            f"with catch_up 'all', the missed runs would {new.overlap} each other: "
+            "set overlap to 'queue' or 'allow'"
+        )
+    return new.overlap or "queue"
+
+
+def _limit_key(new: NewSchedule) -> str | None:
+    try:
+        return parse_limit_key(new.limit_key, parse_scope(new.scope))
+    except BadScope as error:
+        raise InvalidSchedule(str(error)) from None
+
+
+def _argument(new: NewSchedule) -> bytes:
+    argument = b"" if new.body is msgspec.UNSET else msgspec.json.encode(new.body)
+    if len(argument) > BODY_BYTES_MAX:
+        raise InvalidSchedule(f"body is larger than {BODY_BYTES_MAX} bytes: pass a reference")
+    return argument
+
+
+def _duration_ms(field: str, text: str) -> int:
+    try:
+        return parse_duration_ms(text)
+    except ValueError as error:
+        raise InvalidSchedule(f"invalid {field}: {error}") from None
+
+
+def _time_ms(field: str, time: datetime | None) -> int | None:
+    unix_ms = None if time is None else unix_ms_of(time)
+    if unix_ms is not None and not 0 <= unix_ms < TIME_MS_MAX:
+        raise InvalidSchedule(f"{field} must lie between the years 1970 and 9000")
+    return unix_ms

@@ -1,0 +1,52 @@
+"""The invocation of a run. It follows from the schedule and the moment alone.
+
+    schedule `report`, moment 2027-01-31 06:00 UTC ─▶ idempotency key `report@2027-01-31T06:00:00Z`
+
+A workflow runs once for each key and takes no idempotency key. So its key gets the moment instead.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import xxhash
+from msgspec.structs import replace
+
+from restate_node.types.invocations import Header, Invocation, RawInvocationId, raw_id
+from restate_node.types.schedules import Run, ScheduleRecord, utc_of
+from restate_node.types.targets import TargetKind
+
+NAME_HEADER: Final = "x-restate-schedule"
+MOMENT_HEADER: Final = "x-restate-schedule-moment"
+CONTENT_TYPE: Final = "application/json"
+
+
+def invocation_of(record: ScheduleRecord, run: Run) -> Invocation:
+    """The same on all replicas."""
+    schedule = record.schedule
+    moment = utc_of(run.at_ms).isoformat().replace("+00:00", "Z")
+    suffix = f"@{moment}" if run.ticket is None else f"@{moment}-{run.ticket:016x}"
+    target, idempotency_key = schedule.target, schedule.name + suffix
+    if target.kind is TargetKind.WORKFLOW_RUN:
+        target, idempotency_key = replace(target, key=target.key + suffix), None
+    headers = [Header(NAME_HEADER, schedule.name), Header(MOMENT_HEADER, moment)]
+    if schedule.argument:
+        headers.append(Header("content-type", CONTENT_TYPE))
+    uuid = target.known_uuid(idempotency_key)
+    assert uuid is not None, "a run has one of the two keys"
+    invocation = raw_id(target.partition_key(idempotency_key, 0), uuid)
+    return Invocation(
+        invocation,
+        target,
+        schedule.argument,
+        tuple(headers),
+        idempotency_key=idempotency_key,
+        retention=record.retention,
+        random_seed=seed_of(invocation),
+        limit_key=schedule.limit_key,
+    )
+
+
+def seed_of(invocation: RawInvocationId) -> int:
+    """The random seed of a run."""
+    return xxhash.xxh3_64_intdigest(invocation)

@@ -1,0 +1,167 @@
+"""Creates, changes and reads schedules, at the leader of the partition that keeps them.
+
+The admin API, `restatectl` and `restate_node.testing` all use this class. It writes nothing for a
+request that names no schedule, so such a request does not prevent a return to format 1.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Final
+from zoneinfo import ZoneInfo
+
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.protocol.schedules.definition import Handlers, creation_of, view_of, view_of_run
+from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
+from restate_node.runtime.ports import Clock
+from restate_node.types.data_format import Format
+from restate_node.types.schedule_documents import (
+    NewSchedule,
+    SchedulePage,
+    ScheduleRun,
+    ScheduleView,
+)
+from restate_node.types.schedules import (
+    SCHEDULES_KEY,
+    TICKET_BITS,
+    Change,
+    ChangeStatus,
+    Delete,
+    Pause,
+    ReadSchedules,
+    Resume,
+    RunNow,
+    ScheduleChanged,
+    ScheduleRecord,
+    ScheduleRecords,
+    SubmitScheduleChange,
+)
+
+PAGE_ROWS_MAX: Final = 100
+
+_REFUSALS: Final = {
+    ChangeStatus.NOT_FOUND: (HTTPStatus.NOT_FOUND, "there is no schedule {!r}"),
+    ChangeStatus.DIFFERS: (
+        HTTPStatus.CONFLICT,
+        "a different schedule has the name {!r}: delete it first, or choose another name",
+    ),
+    ChangeStatus.BUSY: (
+        HTTPStatus.CONFLICT,
+        "the last run of schedule {!r} has not ended: wait for it, or cancel it",
+    ),
+}
+
+
+class ScheduleRefused(Exception):
+    """The request has changed nothing."""
+
+    def __init__(self, status: HTTPStatus, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleControl:
+    """All methods raise ScheduleRefused, or Unanswered if the result is unknown."""
+
+    calls: PartitionCalls
+    handlers: Handlers
+    cluster_format: Callable[[], int]
+    clock: Clock
+    rng: random.Random
+
+    async def create(self, new: NewSchedule) -> tuple[ScheduleView, bool]:
+        """The schedule, and whether it is new. An equal one that exists stays as it is."""
+        try:
+            creation = creation_of(new, self.handlers, ZoneInfo, self.clock.unix_ms())
+        except InvalidSchedule as error:
+            raise ScheduleRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+        if self.cluster_format() < Format.SECOND:
+            text = "schedules are available when all nodes of the cluster are upgraded"
+            raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, text)
+        if no_room := self.calls.no_room(SCHEDULES_KEY):
+            raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, no_room)
+        changed = await self._change(new.name, creation)
+        return view_of(_record_of(changed)), changed.status is ChangeStatus.DONE
+
+    async def page(self, first: str = "") -> SchedulePage:
+        """Schedules in the order of their names, from that name on."""
+        found = await self._read(first, PAGE_ROWS_MAX)
+        return SchedulePage([view_of(record) for record in found.records], found.following)
+
+    async def get(self, name: str) -> ScheduleView:
+        """One schedule."""
+        return view_of(await self._find(name))
+
+    async def pause(self, name: str) -> ScheduleView:
+        """Start no more runs, and drop those that are queued."""
+        await self._find(name)
+        return view_of(_record_of(await self._change(name, Pause())))
+
+    async def resume(self, name: str) -> ScheduleView:
+        """Continue with the next moment from now."""
+        timing = (await self._find(name)).schedule.timing
+        try:
+            following = Timetable(name, timing, ZoneInfo).after(self.clock.unix_ms())
+        except InvalidSchedule as error:
+            raise ScheduleRefused(HTTPStatus.CONFLICT, str(error)) from None
+        return view_of(_record_of(await self._change(name, Resume(timing, following))))
+
+    async def delete(self, name: str) -> None:
+        """Remove the schedule. Runs that have started continue."""
+        await self._find(name)
+        await self._submit(name, Delete())  # a repetition finds it gone, which is no failure
+
+    async def run_now(self, name: str, ticket: int | None = None) -> ScheduleRun:
+        """Add a run. Requests with the same ticket get the same run."""
+        await self._find(name)
+        changed = await self._change(name, RunNow(), ticket)
+        record = _record_of(changed)
+        (run,) = (run for run in record.requested if run.ticket == changed.ticket)
+        return view_of_run(record, run)
+
+    async def _find(self, name: str) -> ScheduleRecord:
+        for record in (await self._read(name, 1)).records:
+            if record.schedule.name == name:
+                return record
+        raise _refusal(ChangeStatus.NOT_FOUND, name)
+
+    async def _read(self, first: str, rows_max: int) -> ScheduleRecords:
+        if self.cluster_format() < Format.SECOND:
+            return ScheduleRecords([], None)
+        return await self.calls.call(
+            SCHEDULES_KEY,
+            lambda partition: ReadSchedules(partition, first, rows_max),
+            ScheduleRecords,
+        )
+
+    async def _change(
+        self, name: str, change: Change, ticket: int | None = None
+    ) -> ScheduleChanged:
+        changed = await self._submit(name, change, ticket)
+        if changed.status in _REFUSALS:
+            raise _refusal(changed.status, name)
+        return changed
+
+    async def _submit(
+        self, name: str, change: Change, ticket: int | None = None
+    ) -> ScheduleChanged:
+        drawn = ticket or self.rng.getrandbits(TICKET_BITS)
+        return await self.calls.call(
+            SCHEDULES_KEY,
+            lambda partition: SubmitScheduleChange(partition, drawn, name, change),
+            ScheduleChanged,
+        )
+
+
+def _record_of(changed: ScheduleChanged) -> ScheduleRecord:
+    assert changed.record is not None, "only a deletion leaves no schedule"
+    return changed.record
+
+
+def _refusal(status: ChangeStatus, name: str) -> ScheduleRefused:
+    code, text = _REFUSALS[status]
+    return ScheduleRefused(code, text.format(name))

@@ -1,0 +1,82 @@
+"""Schedules in tests: `restate.schedules`. The methods are those of the admin API."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from datetime import timedelta
+from http import HTTPStatus
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+
+from restate_node.node.node import Node
+from restate_node.node.schedules import schedule_control
+from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.testing.errors import NotFound, NotPossible
+from restate_node.types.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
+
+Answer = TypeVar("Answer")
+
+
+class AskNode(Protocol):
+    """Runs a request on a ready node, and repeats it on another if that node dies."""
+
+    async def __call__(self, ask: Callable[[Node], Coroutine[Any, Any, Answer]], /) -> Answer: ...
+
+
+class ScheduleClient:
+    """All methods raise NotFound for an unknown name, and NotPossible for other refusals."""
+
+    def __init__(self, ask: AskNode) -> None:
+        self._ask_node = ask
+        self._ticket = 0
+
+    async def create(
+        self, name: str, target: str, body: object = None, **fields: object
+    ) -> ScheduleView:
+        """`fields` are those of `POST /schedules`, also as timedelta and datetime."""
+        given = {"name": name, "target": target} | ({} if body is None else {"body": body})
+        for field, value in fields.items():
+            given[field] = msgspec.to_builtins(value) if isinstance(value, timedelta) else value
+        try:
+            new = msgspec.convert(given, NewSchedule)
+        except msgspec.ValidationError as error:
+            raise NotPossible(f"invalid schedule: {error}") from None
+        view, _ = await self._ask(lambda control: control.create(new))
+        return view
+
+    async def list(self) -> list[ScheduleView]:
+        """In the order of their names."""
+        views: list[ScheduleView] = []
+        first = ""
+        while first is not None:
+            page = await self._ask(lambda control, first=first: control.page(first))
+            views += page.schedules
+            first = page.next
+        return views
+
+    async def get(self, name: str) -> ScheduleView:
+        return await self._ask(lambda control: control.get(name))
+
+    async def pause(self, name: str) -> ScheduleView:
+        return await self._ask(lambda control: control.pause(name))
+
+    async def resume(self, name: str) -> ScheduleView:
+        return await self._ask(lambda control: control.resume(name))
+
+    async def delete(self, name: str) -> None:
+        await self._ask(lambda control: control.delete(name))
+
+    async def run_now(self, name: str) -> ScheduleRun:
+        ticket = self._ticket = self._ticket + 1
+        return await self._ask(lambda control: control.run_now(name, ticket))
+
+    async def _ask(self, ask: Callable[[ScheduleControl], Awaitable[Answer]]) -> Answer:
+        async def on_node(node: Node) -> Answer:
+            return await ask(schedule_control(node, node.ports.stream()))
+
+        try:
+            return await self._ask_node(on_node)
+        except ScheduleRefused as refused:
+            error = NotFound if refused.status is HTTPStatus.NOT_FOUND else NotPossible
+            raise error(str(refused)) from None
