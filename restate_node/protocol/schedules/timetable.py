@@ -60,7 +60,7 @@ class Timetable:
         self._timing = timing
         try:
             self._zone = zones(timing.time_zone)
-        except (LookupError, ValueError, OSError):
+        except (LookupError, ValueError, OSError, TypeError, RecursionError):  # it tries an import
             raise InvalidSchedule(
                 f"unknown time zone {timing.time_zone!r}: write a name such as Europe/Berlin"
             ) from None
