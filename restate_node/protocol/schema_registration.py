@@ -25,7 +25,7 @@ Driven by `roles.admin.registry`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from enum import Enum
 
@@ -143,7 +143,14 @@ def remove(schema: Schema, deployment: str) -> Schema | RegistrationRefusal:
     if deployment not in schema.deployments:
         text = f"not found in the schema registry: deployment with id '{deployment}'"
         return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
-    left = {name: known for name, known in schema.deployments.items() if name != deployment}
+    return without(schema, {deployment})
+
+
+def without(schema: Schema, deployments: Set[str]) -> Schema:
+    """Remove those of the deployments that exist."""
+    left = {name: known for name, known in schema.deployments.items() if name not in deployments}
+    if len(left) == len(schema.deployments):
+        return schema
     return replace(schema, version=Version(schema.version + 1), deployments=left)
 
 

@@ -93,7 +93,7 @@ def workflow_uuid(service: str, key: str, scope: str | None = None) -> int:
     """The uuid of a workflow run. It depends on service and key, because a workflow runs once per
     key.
     """
-    return _digest(scope, "wf", service, key)
+    return _digest("wf", scope, service, key)
 
 
 def idempotent_uuid(
@@ -106,8 +106,7 @@ def idempotent_uuid(
     """The uuid of a call with an idempotency key. Equal calls have the same uuid, so they are one
     invocation.
     """
-    keyed = () if object_key is None else (object_key,)
-    return _digest(scope, "ik", service, *keyed, handler, idempotency_key)
+    return _digest("ik", scope, service, object_key, handler, idempotency_key)
 
 
 def digest_of(*parts: bytes) -> int:
@@ -116,10 +115,8 @@ def digest_of(*parts: bytes) -> int:
     return int.from_bytes(digest[:_U128_BYTES], "big")
 
 
-def _digest(scope: str | None, *parts: str) -> int:
-    if scope is not None:
-        parts = ("scope", scope, *parts)
-    return digest_of(*(part.encode() for part in parts))
+def _digest(*parts: str | None) -> int:
+    return digest_of(*(part.encode() for part in parts if part is not None))
 
 
 def _encode(value: int, width_bytes: int, width_characters: int) -> str:

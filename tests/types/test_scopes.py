@@ -6,6 +6,7 @@ import pytest
 
 from restate_node.types.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.targets import Target, TargetKind
+from restate_node.types.textual_ids import InvocationId
 
 
 @pytest.mark.parametrize(
@@ -41,3 +42,20 @@ def test_a_scope_has_one_partition_key() -> None:
         for name, idempotency_key, bucket in [("a", None, 1), ("b", None, 2), ("c", "once", 3)]
     }
     assert len(keys) == 1
+
+
+@pytest.mark.parametrize(
+    ("target", "uuid"),
+    [
+        (Target(TargetKind.WORKFLOW_RUN, "Errand", "run", "k", "s"), "2tm9C554iOHYWnJgaQJPbd"),
+        (Target(TargetKind.SERVICE, "Work", "echo", "", "s"), "2qc31VOiYjRatybguNNTc1"),
+        (Target(TargetKind.OBJECT_SHARED, "Item", "add", "o", "s"), "46dwTiDgHWEFMSYAWFJTJq"),
+    ],
+)
+def test_ids_are_those_of_restate(target: Target, uuid: str) -> None:
+    """Goal: ids never change. Method: compare with answers of `/restate/lookup` on 1.8.1."""
+    known = InvocationId.parse("inv_11110Rzeqthr" + uuid)
+    assert (target.partition_key("k", 0), target.known_uuid("k")) == (
+        known.partition_key,
+        known.uuid,
+    )

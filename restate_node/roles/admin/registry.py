@@ -11,7 +11,7 @@ because discovery calls code of the user.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -148,6 +148,19 @@ class SchemaRegistry:
         """Raises RegistryRefused, MetadataError, CodecError."""
         await self._edit(lambda schema: registration.remove(schema, deployment))
         logger.info("deployment removed", deployment=deployment)
+
+    async def remove_existing(self, deployments: Sequence[str]) -> list[str]:
+        """Remove them at once. Returns those that existed. Raises MetadataError, CodecError."""
+        removed: list[str] = []
+
+        def edit(schema: Schema) -> Schema:
+            removed[:] = [one for one in deployments if one in schema.deployments]
+            return registration.without(schema, set(removed))
+
+        await self._edit(edit)
+        for deployment in removed:
+            logger.info("deployment removed", deployment=deployment)
+        return removed
 
     async def modify(self, service: str, change: ServiceChange) -> Schema:
         """Returns the changed registry. Raises RegistryRefused, MetadataError, CodecError."""

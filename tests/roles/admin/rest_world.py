@@ -28,6 +28,7 @@ from restate_node.types.invocations import RawInvocationId
 from restate_node.types.offsets import Lsn
 from restate_node.types.schema import HandlerDefaults
 from tests.roles.admin.admin_world import MemoryStore
+from tests.roles.admin.described import check_exchange
 
 MANIFEST_TYPE = "application/vnd.restate.endpointmanifest.v4+json"
 NOW_MS = 1_795_416_147_571
@@ -213,7 +214,7 @@ class Bench:
         content_type: str = "application/json",
         **headers: str,
     ) -> Reply:
-        """One request in as many pieces as given."""
+        """One request in as many pieces as given. A success must be as `/openapi` describes it."""
         pieces = list(chunks or (b"",))
         sent: list[dict[str, Any]] = []
 
@@ -240,6 +241,9 @@ class Bench:
         await self.application(scope, receive, send)
         body = b"".join(message.get("body", b"") for message in sent[1:])
         headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        if sent[0]["status"] < 300 and path != "/openapi":
+            document = (await self.call("GET", "/openapi")).body
+            check_exchange(document, f"{method} {path}", b"".join(chunks), sent[0]["status"], body)
         return Reply(sent[0]["status"], headers, body)
 
     async def post(self, path: str, **content: Any) -> Reply:

@@ -112,6 +112,7 @@ async def test_views_are_those_of_the_reference(bench: Bench) -> None:
     }
     (listed,) = (await bench.call("GET", "/deployments")).json["deployments"]
     assert listed == {
+        "type": "http",
         "id": deployment,
         "uri": URI,
         "protocol_type": "BidiStream",
@@ -161,6 +162,7 @@ async def test_functions_on_aws_lambda(bench: Bench) -> None:
     handler = shown.pop("services")[0]
     assert handler["inactivity_timeout"] == "0s"
     assert shown == {
+        "type": "lambda",
         "id": reply.json["id"],
         "arn": ARN,
         "assume_role_arn": ROLE,
@@ -510,3 +512,19 @@ async def test_store_that_does_not_answer(bench: Bench) -> None:
     bench.endpoints.manifests[URI] = manifest(GREETER)
     bench.store.available = False
     assert "try again" in (await bench.post("/deployments", uri=URI)).refused(503)
+
+
+async def test_bulk_delete(bench: Bench) -> None:
+    """Goal: one change removes what exists, and a bad request removes nothing."""
+    path = "/deployments/bulk-delete"
+    first, second, kept = [await bench.register(f"http://{host}/", GREETER) for host in "abc"]
+    before = bench.cache.schema.value.version
+    (await bench.post(path, deployment_ids=[first])).refused(501)
+    for ids in ([first, "nonsense"], [first] * 1001, None):
+        (await bench.post(path, deployment_ids=ids, force=True)).refused(400)
+    assert (await bench.post(path, deployment_ids=[])).json == {"succeeded": [], "failed": []}
+    told = (await bench.post(path, deployment_ids=[second, UNKNOWN, first, first], force=True)).json
+    assert told["succeeded"] == [second, first]
+    assert [failed["deployment_id"] for failed in told["failed"]] == [UNKNOWN]
+    schema = bench.cache.schema.value
+    assert (list(schema.deployments), schema.version) == ([kept], before + 1)

@@ -1,6 +1,7 @@
 """The admin API over HTTP, an ASGI application: it routes each path to its handlers.
 
-    /health /version /cluster-health /openapi        rest.cluster
+    /health /version /cluster-health                 rest.cluster
+    /openapi                                         rest.paths
     /deployments …                                   rest.deployments
     /services …                                      rest.services
     /invocations …                                   rest.invocations
@@ -37,12 +38,20 @@ from restate_node.roles.admin.rest.cluster import (
     ClusterPages,
 )
 from restate_node.roles.admin.rest.deployments import Deployments
-from restate_node.roles.admin.rest.exchange import Handler, RequestRefused, answering, json_response
+from restate_node.roles.admin.rest.exchange import (
+    ErrorAnswer,
+    Handler,
+    RequestRefused,
+    answering,
+    json_response,
+)
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
+from restate_node.roles.admin.rest.paths import AdminPath, describe
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.schedules import ScheduleControl
+from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.watch import Watch
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.schema import HandlerDefaults
@@ -72,16 +81,6 @@ class AdminSources:
     """Why this node takes no new work; None while it does."""
 
 
-@dataclass(frozen=True, slots=True)
-class AdminPath:
-    """One row of the table of paths."""
-
-    method: str
-    path: str
-    handler: Handler
-    summary: str
-
-
 class AdminApplication:
     """The application."""
 
@@ -101,7 +100,7 @@ class AdminApplication:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         objection = self._page_rule.objection(scope.get("method", "GET"), scope.get("headers", ()))
         if objection is not None:
-            refusal = json_response(403, {"message": objection, "restate_code": None})
+            refusal = json_response(403, ErrorAnswer(objection))
             await refusal(scope, receive, send)
             return
         found = _VERSIONED.fullmatch(scope.get("path", ""))
@@ -115,14 +114,7 @@ class AdminApplication:
         await self._starlette({**scope, "path": path, "raw_path": path.encode()}, receive, send)
 
     async def _openapi(self, _: Request) -> Response:
-        """The paths; bodies are described in words."""
-        paths: dict[str, dict[str, Any]] = {}
-        for page in self._pages:
-            responses = {"default": {"description": "See the summary"}}
-            operation = {"summary": page.summary, "responses": responses}
-            paths.setdefault(page.path, {})[page.method.lower()] = operation
-        about = {"title": "Admin API", "version": self._version}
-        return json_response(200, {"openapi": "3.1.0", "info": about, "paths": paths})
+        return json_response(200, describe(self._pages, self._version))
 
 
 def _route(path: str, handlers: Mapping[str, Handler]) -> Route:
@@ -142,38 +134,21 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         sources.registry, sources.patcher, sources.defaults, sources.about.ingress_endpoint
     )
     invocations = Invocations(sources.controls, sources.registry.watch)
-    service, deployment = "/services/{service}", "/deployments/{deployment}"
     return [
-        AdminPath("GET", "/health", cluster.health, "Ready to take requests"),
-        AdminPath("GET", "/version", cluster.version, "Version of server and API"),
+        *cluster.paths(),
+        *deployments.paths(),
+        *services.paths(),
+        *invocations.paths(),
         AdminPath(
-            "GET", "/cluster-health", cluster.cluster_health, "Members of the metadata cluster"
+            "POST",
+            "/query",
+            sources.query or _no_queries,
+            "Run a query in SQL",
+            name="query",
+            body=SqlQuery,
+            answers={200: SqlRows},
+            binary_type=ResultFormat.ARROW.value,
         ),
-        AdminPath(
-            "POST", "/deployments", deployments.register, "Discover and register a deployment"
-        ),
-        AdminPath("GET", "/deployments", deployments.list, "All deployments"),
-        AdminPath("GET", deployment, deployments.get, "One deployment with its services"),
-        AdminPath("PATCH", deployment, deployments.update, "Another address or other headers"),
-        AdminPath("DELETE", deployment, deployments.remove, "Remove it, with ?force=true"),
-        AdminPath("GET", "/services", services.list, "All services"),
-        AdminPath("GET", service, services.get, "One service with its handlers"),
-        AdminPath("PATCH", service, services.modify, "Change options of a service"),
-        AdminPath("GET", f"{service}/handlers", services.list_handlers, "Handlers of a service"),
-        AdminPath("GET", f"{service}/handlers/{{handler}}", services.get_handler, "One handler"),
-        AdminPath("GET", f"{service}/openapi", services.openapi, "How clients call the service"),
-        AdminPath("POST", f"{service}/state", services.modify_state, "Replace the state of a key"),
-        AdminPath(
-            "PATCH",
-            "/invocations/{invocation}/{action}",
-            invocations.act,
-            "cancel, kill, pause, resume, purge, purge-journal or restart-as-new",
-        ),
-        AdminPath(
-            "DELETE", "/invocations/{invocation}", invocations.terminate, "?mode=cancel|kill"
-        ),
-        *(_schedule_paths(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
-        AdminPath("POST", "/query", sources.query or _no_queries, "Rows of a query in SQL"),
         AdminPath("GET", "/subscriptions", cluster.no_subscriptions, "Kafka is not supported"),
         AdminPath("POST", "/subscriptions", cluster.no_kafka, "Kafka is not supported"),
         AdminPath("GET", "/subscriptions/{id}", cluster.nothing_here, "Kafka is not supported"),
@@ -215,7 +190,7 @@ def _unsupported(version: int) -> Response:
     return PlainTextResponse(
         f"Unsupported Admin API version V{version}. This server supports versions between "
         f"V{ADMIN_API_VERSION_MIN} and V{ADMIN_API_VERSION_MAX}.",
-        400,
+        400 if version < ADMIN_API_VERSION_MIN else 404,
     )
 
 

@@ -6,18 +6,20 @@ and a reason), because tools ask for them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
+from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.runtime.watch import Watch
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
 
 ADMIN_API_VERSION_MIN = 2
-ADMIN_API_VERSION_MAX = 4
+ADMIN_API_VERSION_MAX = 5
 FEATURES = ("protocol_v7",)
 """Restate's names of optional features; the web UI reads the columns that belong to them."""
 
@@ -35,6 +37,30 @@ class About:
     ingress_endpoint: str | None
 
 
+class Versions(msgspec.Struct):
+    """`version` is the compatible release of Restate, `restate_node_version` this server's own."""
+
+    version: str
+    min_admin_api_version: int
+    max_admin_api_version: int
+    ingress_endpoint: str | None
+    features: dict[str, bool]
+    restate_node_version: str
+
+
+class MetadataHealth(msgspec.Struct):
+    """The ids of the nodes that are members of the metadata store."""
+
+    members: Sequence[int]
+
+
+class ClusterHealth(msgspec.Struct):
+    """The cluster, as its nodes configuration describes it."""
+
+    cluster_name: str
+    metadata_cluster_health: MetadataHealth
+
+
 class ClusterPages:
     """The handlers."""
 
@@ -48,6 +74,34 @@ class ClusterPages:
         self._nodes = nodes
         self._no_room = no_room
 
+    def paths(self) -> Sequence[AdminPath]:
+        return [
+            AdminPath(
+                "GET",
+                "/health",
+                self.health,
+                "Ask whether this node takes new work",
+                name="health",
+                answers={200: None},
+            ),
+            AdminPath(
+                "GET",
+                "/version",
+                self.version,
+                "Get the versions of server and API",
+                name="version",
+                answers={200: Versions},
+            ),
+            AdminPath(
+                "GET",
+                "/cluster-health",
+                self.cluster_health,
+                "List the members of the metadata store",
+                name="cluster_health",
+                answers={200: ClusterHealth},
+            ),
+        ]
+
     async def health(self, _: Request) -> Response:
         """503 while the node takes no new work. All other pages answer, to make room."""
         if (reason := self._no_room()) is not None:
@@ -55,17 +109,15 @@ class ClusterPages:
         return Response()
 
     async def version(self, _: Request) -> Response:
-        return json_response(
-            200,
-            {
-                "version": self._about.version,
-                "min_admin_api_version": ADMIN_API_VERSION_MIN,
-                "max_admin_api_version": ADMIN_API_VERSION_MAX,
-                "ingress_endpoint": self._about.ingress_endpoint,
-                "features": dict.fromkeys(FEATURES, True),
-                "restate_node_version": self._about.node_version,
-            },
+        versions = Versions(
+            version=self._about.version,
+            min_admin_api_version=ADMIN_API_VERSION_MIN,
+            max_admin_api_version=ADMIN_API_VERSION_MAX,
+            ingress_endpoint=self._about.ingress_endpoint,
+            features=dict.fromkeys(FEATURES, True),
+            restate_node_version=self._about.node_version,
         )
+        return json_response(200, versions)
 
     async def cluster_health(self, _: Request) -> Response:
         """503 before there is a cluster."""
@@ -78,10 +130,8 @@ class ClusterPages:
         ]
         if not members:
             raise RequestRefused(503, "the cluster is not provisioned yet")
-        health = {"members": sorted(members)}
-        return json_response(
-            200, {"cluster_name": nodes.cluster_name, "metadata_cluster_health": health}
-        )
+        health = ClusterHealth(nodes.cluster_name, MetadataHealth(sorted(members)))
+        return json_response(200, health)
 
     async def no_subscriptions(self, _: Request) -> Response:
         return json_response(200, {"subscriptions": []})

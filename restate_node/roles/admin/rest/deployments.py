@@ -5,13 +5,14 @@ POST   /deployments                    discover and register; 201, or 200 if it 
 GET    /deployments[/{deployment}]
 PATCH  /deployments/{deployment}       another address or other headers
 DELETE /deployments/{deployment}       only with ?force=true: calls that stay there cannot go on
+POST   /deployments/bulk-delete        the same for many, in one change of the registry
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Sequence
+from typing import Annotated, Any, Final, Literal, TypeVar
 from urllib.parse import SplitResult, quote, urlsplit
 
 import msgspec
@@ -27,6 +28,12 @@ from restate_node.roles.admin.registry import (
     SchemaRegistry,
 )
 from restate_node.roles.admin.rest.exchange import RequestRefused, flag, json_response, read
+from restate_node.roles.admin.rest.paths import AdminPath, Parameter
+from restate_node.roles.admin.rest.view_types import (
+    DeploymentView,
+    DetailedDeploymentView,
+    RegistrationView,
+)
 from restate_node.roles.admin.rest.views import (
     deployment_view,
     detailed_deployment_view,
@@ -40,6 +47,7 @@ from restate_node.wire.storage_codec import CodecError
 
 URI_CHARACTERS_MAX: Final = 4096
 HEADERS_MAX: Final = 128
+BULK_DELETE_MAX: Final = 1000
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}")
 _HEADER_VALUE = re.compile(r"[\t\x20-\x7e]{0,65536}")
 _OF_CONNECTIONS: Final = frozenset(
@@ -51,7 +59,11 @@ _OF_CONNECTIONS: Final = frozenset(
 Result = TypeVar("Result")
 
 
-class _Register(msgspec.Struct):
+class RegisterDeployment(msgspec.Struct):
+    """Give `uri` or `arn`. `force` replaces the deployment at that address, `breaking` allows
+    incompatible changes of services, and `dry_run` only discovers. `auth` is not supported.
+    """
+
     uri: str | None = None
     arn: str | None = None
     assume_role_arn: str | None = None
@@ -64,7 +76,9 @@ class _Register(msgspec.Struct):
     auth: Any = None
 
 
-class _Update(msgspec.Struct):
+class UpdateDeployment(msgspec.Struct):
+    """What is left out stays. `overwrite` also takes over the services found at the address."""
+
     uri: str | None = None
     arn: str | None = None
     assume_role_arn: str | None = None
@@ -75,6 +89,34 @@ class _Update(msgspec.Struct):
     auth: Any = None
 
 
+class DeploymentList(msgspec.Struct):
+    """All deployments, the oldest first."""
+
+    deployments: list[DeploymentView]
+
+
+class DeleteDeployments(msgspec.Struct):
+    """`force` must be true. Invocations that are pinned to these deployments cannot continue."""
+
+    deployment_ids: Annotated[list[str], msgspec.Meta(max_length=BULK_DELETE_MAX)]
+    force: bool = False
+
+
+class FailedDeletion(msgspec.Struct):
+    """A deployment that was not deleted."""
+
+    deployment_id: str
+    reason: Literal["not_found"]
+    error: str
+
+
+class DeletedDeployments(msgspec.Struct):
+    """Each requested id is in one of the lists, once."""
+
+    succeeded: list[str]
+    failed: list[FailedDeletion]
+
+
 class Deployments:
     """The handlers."""
 
@@ -82,8 +124,65 @@ class Deployments:
         self._registry = registry
         self._defaults = defaults
 
+    def paths(self) -> Sequence[AdminPath]:
+        one = "/deployments/{deployment}"
+        return [
+            AdminPath(
+                "POST",
+                "/deployments",
+                self.register,
+                "Discover and register a deployment",
+                name="create_deployment",
+                body=RegisterDeployment,
+                answers={200: RegistrationView, 201: RegistrationView},
+            ),
+            AdminPath(
+                "GET",
+                "/deployments",
+                self.list,
+                "List all deployments",
+                name="list_deployments",
+                answers={200: DeploymentList},
+            ),
+            AdminPath(
+                "POST",
+                "/deployments/bulk-delete",
+                self.remove_many,
+                "Delete several deployments",
+                name="bulk_delete_deployments",
+                body=DeleteDeployments,
+                answers={200: DeletedDeployments},
+            ),
+            AdminPath(
+                "GET",
+                one,
+                self.get,
+                "Get a deployment with its services",
+                name="get_deployment",
+                answers={200: DetailedDeploymentView},
+            ),
+            AdminPath(
+                "PATCH",
+                one,
+                self.update,
+                "Change the address or the headers of a deployment",
+                name="update_deployment",
+                body=UpdateDeployment,
+                answers={200: DetailedDeploymentView},
+            ),
+            AdminPath(
+                "DELETE",
+                one,
+                self.remove,
+                "Delete a deployment",
+                name="delete_deployment",
+                query=(Parameter("force", bool, "Must be true: deployments are not drained"),),
+                answers={202: None},
+            ),
+        ]
+
     async def register(self, request: Request) -> Response:
-        wanted = await read(request, _Register)
+        wanted = await read(request, RegisterDeployment)
         address = _address(wanted)
         if address is None:
             raise RequestRefused(
@@ -113,7 +212,7 @@ class Deployments:
     async def list(self, _: Request) -> Response:
         known = self._registry.schema.deployments.values()
         newest = sorted(known, key=lambda deployment: (deployment.created_at_ms, deployment.id))
-        return json_response(200, {"deployments": [deployment_view(item) for item in newest]})
+        return json_response(200, DeploymentList([deployment_view(item) for item in newest]))
 
     async def get(self, request: Request) -> Response:
         deployment = self._find(request)
@@ -121,9 +220,9 @@ class Deployments:
 
     async def update(self, request: Request) -> Response:
         deployment = _deployment_id(request)
-        wanted = await read(request, _Update)
+        wanted = await read(request, UpdateDeployment)
         known = self._find(request)
-        if wanted == _Update(dry_run=wanted.dry_run):
+        if wanted == UpdateDeployment(dry_run=wanted.dry_run):
             return json_response(200, detailed_deployment_view(known, self._defaults))
         address, headers = _address(wanted), wanted.additional_headers
         old_http = known.http_version is HttpVersion.HTTP_11
@@ -146,19 +245,28 @@ class Deployments:
     async def remove(self, request: Request) -> Response:
         deployment = _deployment_id(request)
         if not flag(request, "force"):
-            raise RequestRefused(
-                501,
-                "a deployment cannot be drained: when no invocation uses it any more, remove it "
-                "with ?force=true",
-            )
+            raise _not_forced("?force=true")
         await changing(self._registry.remove(deployment))
         return Response(status_code=202)
+
+    async def remove_many(self, request: Request) -> Response:
+        wanted = await read(request, DeleteDeployments, mismatch=400)
+        ids = [_checked_id(text) for text in dict.fromkeys(wanted.deployment_ids)]
+        if ids and not wanted.force:
+            raise _not_forced('"force": true')
+        removed = await changing(self._registry.remove_existing(ids))
+        failed = [
+            FailedDeletion(one, "not_found", _unknown(one).message)
+            for one in ids
+            if one not in removed
+        ]
+        return json_response(200, DeletedDeployments(removed, failed))
 
     def _find(self, request: Request) -> Deployment:
         deployment = _deployment_id(request)
         known = self._registry.schema.deployments.get(deployment)
         if known is None:
-            raise RequestRefused(404, f"The requested deployment '{deployment}' does not exist")
+            raise _unknown(deployment)
         return known
 
 
@@ -179,7 +287,19 @@ async def changing(work: Awaitable[Result]) -> Result:
         ) from None
 
 
-def _address(wanted: _Register | _Update) -> str | None:
+def _unknown(deployment: str) -> RequestRefused:
+    return RequestRefused(404, f"The requested deployment '{deployment}' does not exist")
+
+
+def _not_forced(how: str) -> RequestRefused:
+    return RequestRefused(
+        501,
+        "a deployment cannot be drained: when no invocation uses it any more, remove it "
+        f"with {how}",
+    )
+
+
+def _address(wanted: RegisterDeployment | UpdateDeployment) -> str | None:
     """Where the deployment is, in one spelling; raises Refused."""
     if wanted.auth is not None:
         raise RequestRefused(
@@ -197,7 +317,7 @@ def _address(wanted: _Register | _Update) -> str | None:
         raise _invalid("arn", error) from None
 
 
-def _role(wanted: _Register | _Update, address: str) -> str | None:
+def _role(wanted: RegisterDeployment | UpdateDeployment, address: str) -> str | None:
     if not wanted.assume_role_arn or not is_arn(address):
         return None
     try:
@@ -233,7 +353,10 @@ def _normal(parts: SplitResult) -> str:
 
 
 def _deployment_id(request: Request) -> str:
-    text: str = request.path_params["deployment"]
+    return _checked_id(request.path_params["deployment"])
+
+
+def _checked_id(text: str) -> str:
     try:
         parse_id(IdKind.DEPLOYMENT, text)
     except ValueError as error:

@@ -25,6 +25,13 @@ Handler = Callable[[Request], Awaitable[Response]]
 Body = TypeVar("Body", bound=msgspec.Struct)
 
 
+class ErrorAnswer(msgspec.Struct):
+    """Why a request failed. `restate_code` is a code such as META0006, if the error has one."""
+
+    message: str
+    restate_code: str | None = None
+
+
 class RequestRefused(Exception):
     """The answer to a request that cannot be served."""
 
@@ -42,8 +49,7 @@ def answering(handler: Handler) -> Handler:
         try:
             return await handler(request)
         except RequestRefused as refused:
-            content = {"message": refused.message, "restate_code": refused.code}
-            return json_response(refused.status, content)
+            return json_response(refused.status, ErrorAnswer(refused.message, refused.code))
         except ClientDisconnect:
             return Response(status_code=400)
 
@@ -59,19 +65,21 @@ def json_response(status: int, content: Any, headers: Mapping[str, str] | None =
 def error_answer(status: int, message: str) -> tuple[list[tuple[bytes, bytes]], bytes]:
     """Headers and body for an error of the port, such as a malformed request."""
     del status
-    body = msgspec.json.encode({"message": message, "restate_code": None})
+    body = msgspec.json.encode(ErrorAnswer(message))
     return [(b"content-type", b"application/json")], body
 
 
-async def read(request: Request, shape: type[Body]) -> Body:
-    """The body, decoded; raises Refused, ClientDisconnect."""
+async def read(request: Request, shape: type[Body], *, mismatch: int = 422) -> Body:
+    """The body, decoded. `mismatch` is the status for JSON of another shape. Raises RequestRefused,
+    ClientDisconnect.
+    """
     if not is_json(request.headers.get("content-type", "")):
         raise RequestRefused(415, "send the header content-type: application/json")
     try:
         return msgspec.json.decode(utf8_json(await _body(request)), type=shape)
     except msgspec.ValidationError as error:
         raise RequestRefused(
-            422, f"the request body is not what is expected here: {error}"
+            mismatch, f"the request body is not what is expected here: {error}"
         ) from None
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
         raise RequestRefused(400, f"the request body cannot be read: {error}") from None

@@ -14,15 +14,19 @@ possible.
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Final, Protocol
+from functools import partial
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
+from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.runtime.watch import Watch
 from restate_node.types.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.invocation_messages import Control, Controlled, ControlStatus
@@ -30,14 +34,37 @@ from restate_node.types.invocations import RawInvocationId, id_text, parse_id_te
 from restate_node.types.schema import Deployment, Schema
 from restate_node.types.textual_ids import IdKind, parse_id
 
+
+class Restarted(msgspec.Struct):
+    """Names the invocation that a restart has created."""
+
+    new_invocation_id: str
+
+
+class _Action(NamedTuple):
+    control: Control
+    name: str
+    summary: str
+    answers: Mapping[int, Any] = {200: None, 202: None}
+    query: tuple[Parameter, ...] = ()
+
+
+_WHERE: Final = Parameter("deployment", str, "`latest`, `keep`, or the id of a deployment")
+_FROM: Final = Parameter("from", int, "Index of the last journal entry to keep; 0 is the input")
 _ACTIONS: Final = {
-    "cancel": Control.CANCEL,
-    "kill": Control.KILL,
-    "pause": Control.PAUSE,
-    "resume": Control.RESUME,
-    "purge": Control.PURGE,
-    "purge-journal": Control.PURGE_JOURNAL,
-    "restart-as-new": Control.RESTART_AS_NEW,
+    "cancel": _Action(Control.CANCEL, "cancel_invocation", "Cancel; the handler can compensate"),
+    "kill": _Action(Control.KILL, "kill_invocation", "End an invocation at once"),
+    "pause": _Action(Control.PAUSE, "pause_invocation", "Pause an invocation"),
+    "resume": _Action(Control.RESUME, "resume_invocation", "Resume an invocation", query=(_WHERE,)),
+    "purge": _Action(Control.PURGE, "purge_invocation", "Delete a completed invocation"),
+    "purge-journal": _Action(Control.PURGE_JOURNAL, "purge_journal", "Delete only the journal"),
+    "restart-as-new": _Action(
+        Control.RESTART_AS_NEW,
+        "restart_as_new_invocation",
+        "Run a completed invocation again, with a new id",
+        {200: Restarted},
+        (_FROM, _WHERE),
+    ),
 }
 _KEEP: Final = "keep"
 _LATEST: Final = "latest"
@@ -80,10 +107,36 @@ class Invocations:
         self._controls = controls
         self._schema = schema
 
-    async def act(self, request: Request) -> Response:
-        control = _ACTIONS.get(request.path_params["action"])
-        if control is None:
-            raise RequestRefused(404, "no such action: " + ", ".join(_ACTIONS))
+    def paths(self) -> Sequence[AdminPath]:
+        one = "/invocations/{invocation}"
+        actions = [
+            AdminPath(
+                "PATCH",
+                f"{one}/{verb}",
+                partial(self._act, action.control),
+                action.summary,
+                name=action.name,
+                query=action.query,
+                answers=action.answers,
+            )
+            for verb, action in _ACTIONS.items()
+        ]
+        mode = Parameter("mode", Literal["cancel", "kill", "purge"], "The default is cancel")
+        return [
+            *actions,
+            AdminPath("PATCH", one + "/{action}", _no_action, "Name the possible actions"),
+            AdminPath(
+                "DELETE",
+                one,
+                self.terminate,
+                "Cancel, kill or purge, without learning the result",
+                name="delete_invocation",
+                query=(mode,),
+                answers={202: None},
+            ),
+        ]
+
+    async def _act(self, control: Control, request: Request) -> Response:
         invocation = _invocation(request)
         match control:
             case Control.RESUME:
@@ -120,7 +173,7 @@ class Invocations:
         if wanted.control is Control.RESTART_AS_NEW:
             new = controlled.new_invocation
             assert new is not None, "a restart gives out an id"
-            return json_response(200, {"new_invocation_id": id_text(new)})
+            return json_response(200, Restarted(id_text(new)))
         return Response(status_code=202 if status is ControlStatus.ACCEPTED else 200)
 
     async def _resumed(self, request: Request, invocation: RawInvocationId) -> ControlRequest:
@@ -172,6 +225,10 @@ class Invocations:
                 400, f"The deployment '{name}' does not expose the service '{service}'"
             )
         return found
+
+
+async def _no_action(_: Request) -> Response:
+    raise RequestRefused(404, "no such action: " + ", ".join(_ACTIONS))
 
 
 def _invocation(request: Request) -> RawInvocationId:

@@ -1,7 +1,7 @@
 """The OpenAPI document of a service: how clients call its handlers at the ingress.
 
-For each handler four paths: call, send, and by idempotency key attach and output; for a workflow
-its own two instead. Any invocation can be asked about by its id, or by what names it in a body.
+Each handler has paths to call and to send, also in a scope, and paths for its outcome by
+idempotency key or workflow key. Any invocation can be asked about by its id, or by a body.
 Schemas of handlers are put under `components`, once each.
 """
 
@@ -90,12 +90,23 @@ def _handler_paths(service: Service, handler: Handler) -> dict[str, Any]:
             )
         },
     }
+    paths |= dict(_in_scope(path, item["post"]) for path, item in paths.items())
     if runs:
         base, parameters = f"/restate/workflow/{service.name}/{{key}}", common
     else:
         base = f"/restate/invocation/{target}/{{idempotencyKey}}"
         parameters = [*common, _parameter("idempotencyKeyPath")]
     return paths | _outcome_paths(service, handler, base, parameters)
+
+
+def _in_scope(path: str, operation: dict[str, Any]) -> tuple[str, dict[str, Any]]:
+    """The same call or send, with a scope and a limit key."""
+    scoped = {
+        **operation,
+        "operationId": f"{operation['operationId']}InScope",
+        "parameters": [_parameter("scope"), *operation["parameters"], _parameter("limitKey")],
+    }
+    return "/restate/scope/{scope}" + path.removeprefix("/restate"), {"post": scoped}
 
 
 def _outcome_paths(
@@ -245,6 +256,8 @@ def _error_response(description: str) -> dict[str, Any]:
 
 _PARAMETERS: Final = {
     "key": _text_parameter("key", "path", "Key of the object or workflow"),
+    "scope": _text_parameter("scope", "path", "Separates keys and limits, as of a tenant"),
+    "limitKey": _text_parameter("x-restate-limit-key", "header", "One or two levels: team/ann"),
     "delay": _text_parameter("delay", "query", "Not before this has passed: 10s, PT1M"),
     "idempotencyKeyHeader": _text_parameter(
         "idempotency-key", "header", "Calls with the same key are one call"
@@ -277,12 +290,12 @@ _TARGET: Final = {
         {
             "type": "object",
             "properties": {"target": {"const": target}, **{n: {"type": "string"} for n in names}},
-            "required": ["target", *(name for name in names if name != "key")],
+            "required": ["target", *(name for name in names if name not in ("key", "scope"))],
         }
         for target, names in (
             ("invocation", ("invocationId",)),
-            ("idempotentInvocation", ("service", "key", "handler", "idempotencyKey")),
-            ("workflow", ("workflowName", "workflowKey")),
+            ("idempotentInvocation", ("service", "key", "handler", "idempotencyKey", "scope")),
+            ("workflow", ("workflowName", "workflowKey", "scope")),
         )
     ],
 }

@@ -6,7 +6,8 @@ PATCH /services/{service}                              POST /services/{service}/
 
 from __future__ import annotations
 
-from typing import Annotated, Protocol
+from collections.abc import Sequence
+from typing import Annotated, Any, Protocol
 
 import msgspec
 from starlette.requests import Request
@@ -18,6 +19,8 @@ from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.deployments import changing
 from restate_node.roles.admin.rest.exchange import RequestRefused, duration_ms, json_response, read
 from restate_node.roles.admin.rest.openapi import openapi_of
+from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.rest.view_types import DurationText, HandlerView, ServiceView
 from restate_node.roles.admin.rest.views import handler_view, handler_views, service_view
 from restate_node.types.offsets import Lsn
 from restate_node.types.schema import Deployment, HandlerDefaults, Schema, Service
@@ -39,7 +42,9 @@ class Patches(Protocol):
     ) -> Lsn: ...
 
 
-class _ModifyState(msgspec.Struct):
+class ModifyState(msgspec.Struct):
+    """Replaces all entries; with `version`, only if the state still has that version."""
+
     object_key: str
     new_state: dict[str, list[_Byte] | str]
     """Values as bytes, or as a text."""
@@ -47,13 +52,27 @@ class _ModifyState(msgspec.Struct):
     scope: str | None = None
 
 
-class _ModifyService(msgspec.Struct):
+class ModifyService(msgspec.Struct):
+    """Options that are left out stay as they are."""
+
     public: bool | None = None
-    idempotency_retention: str | None = None
-    workflow_completion_retention: str | None = None
-    journal_retention: str | None = None
-    inactivity_timeout: str | None = None
-    abort_timeout: str | None = None
+    idempotency_retention: DurationText | None = None
+    workflow_completion_retention: DurationText | None = None
+    journal_retention: DurationText | None = None
+    inactivity_timeout: DurationText | None = None
+    abort_timeout: DurationText | None = None
+
+
+class ServiceList(msgspec.Struct):
+    """The latest revision of each service."""
+
+    services: list[ServiceView]
+
+
+class HandlerList(msgspec.Struct):
+    """The handlers of a service."""
+
+    handlers: list[HandlerView]
 
 
 class ServiceHandlers:
@@ -71,17 +90,80 @@ class ServiceHandlers:
         self._defaults = defaults
         self._ingress_endpoint = ingress_endpoint
 
+    def paths(self) -> Sequence[AdminPath]:
+        one = "/services/{service}"
+        return [
+            AdminPath(
+                "GET",
+                "/services",
+                self.list,
+                "List all services",
+                name="list_services",
+                answers={200: ServiceList},
+            ),
+            AdminPath(
+                "GET",
+                one,
+                self.get,
+                "Get a service with its handlers",
+                name="get_service",
+                answers={200: ServiceView},
+            ),
+            AdminPath(
+                "PATCH",
+                one,
+                self.modify,
+                "Change options of a service",
+                name="modify_service",
+                body=ModifyService,
+                answers={200: ServiceView},
+            ),
+            AdminPath(
+                "GET",
+                one + "/handlers",
+                self.list_handlers,
+                "List the handlers of a service",
+                name="list_service_handlers",
+                answers={200: HandlerList},
+            ),
+            AdminPath(
+                "GET",
+                one + "/handlers/{handler}",
+                self.get_handler,
+                "Get a handler",
+                name="get_service_handler",
+                answers={200: HandlerView},
+            ),
+            AdminPath(
+                "GET",
+                one + "/openapi",
+                self.openapi,
+                "Get the OpenAPI document for clients of a service",
+                name="get_service_openapi",
+                answers={200: dict[str, Any]},
+            ),
+            AdminPath(
+                "POST",
+                one + "/state",
+                self.modify_state,
+                "Replace the state of an object or a workflow",
+                name="modify_service_state",
+                body=ModifyState,
+                answers={202: None},
+            ),
+        ]
+
     async def list(self, _: Request) -> Response:
         schema = self._registry.schema
         views = [self._view(*_known(schema, name)) for name in schema.service_names()]
-        return json_response(200, {"services": views})
+        return json_response(200, ServiceList(views))
 
     async def get(self, request: Request) -> Response:
         return json_response(200, self._view(*self._find(request)))
 
     async def modify(self, request: Request) -> Response:
         name: str = request.path_params["service"]
-        wanted = await read(request, _ModifyService)
+        wanted = await read(request, ModifyService)
         change = ServiceChange(
             public=wanted.public,
             idempotency_retention_ms=_ms(wanted, "idempotency_retention"),
@@ -94,7 +176,7 @@ class ServiceHandlers:
         return json_response(200, self._view(*_known(schema, name)))
 
     async def list_handlers(self, request: Request) -> Response:
-        return json_response(200, {"handlers": handler_views(*self._find(request))})
+        return json_response(200, HandlerList(handler_views(*self._find(request))))
 
     async def get_handler(self, request: Request) -> Response:
         service_name: str = request.path_params["service"]
@@ -112,7 +194,7 @@ class ServiceHandlers:
         return json_response(200, openapi_of(service, self._ingress_endpoint))
 
     async def modify_state(self, request: Request) -> Response:
-        wanted = await read(request, _ModifyState)
+        wanted = await read(request, ModifyState)
         try:
             scope = parse_scope(wanted.scope)
         except BadScope as bad:
@@ -140,7 +222,7 @@ class ServiceHandlers:
     def _find(self, request: Request) -> tuple[Deployment, Service]:
         return _known(self._registry.schema, request.path_params["service"])
 
-    def _view(self, deployment: Deployment, service: Service) -> dict[str, object]:
+    def _view(self, deployment: Deployment, service: Service) -> ServiceView:
         return service_view(deployment, service, self._defaults)
 
 
@@ -155,5 +237,5 @@ def _value(value: list[int] | str) -> bytes:
     return value.encode() if isinstance(value, str) else bytes(value)
 
 
-def _ms(wanted: _ModifyService, name: str) -> int | None:
+def _ms(wanted: ModifyService, name: str) -> int | None:
     return duration_ms(name, getattr(wanted, name))

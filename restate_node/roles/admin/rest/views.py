@@ -8,6 +8,23 @@ from __future__ import annotations
 
 from typing import Any
 
+from restate_node.roles.admin.rest.view_types import (
+    DeploymentView,
+    DetailedDeploymentView,
+    DetailedHttpDeployment,
+    DetailedLambdaDeployment,
+    HandlerRetryPolicy,
+    HandlerView,
+    HttpDeployment,
+    LambdaDeployment,
+    Note,
+    PartialPreload,
+    PreloadPolicy,
+    RegistrationView,
+    ServiceRetryPolicy,
+    ServiceRevision,
+    ServiceView,
+)
 from restate_node.types.durations import duration_text
 from restate_node.types.options import InvocationRetryOptions
 from restate_node.types.schema import (
@@ -34,118 +51,109 @@ _HANDLER_TYPES = {
 }
 
 
-def deployment_view(deployment: Deployment) -> dict[str, Any]:
+def deployment_view(deployment: Deployment) -> DeploymentView:
     """With names and revisions of its services."""
-    services = [
-        {"name": service.name, "revision": service.revision}
-        for service in deployment.services.values()
-    ]
-    return {**_deployment(deployment), "services": services}
+    view = LambdaDeployment if deployment.is_function else HttpDeployment
+    services = [ServiceRevision(one.name, one.revision) for one in deployment.services.values()]
+    return view(**_deployment(deployment), services=services)
 
 
-def detailed_deployment_view(deployment: Deployment, defaults: HandlerDefaults) -> dict[str, Any]:
+def detailed_deployment_view(
+    deployment: Deployment, defaults: HandlerDefaults
+) -> DetailedDeploymentView:
     """With all about its services."""
-    return {**_deployment(deployment), "services": service_views(deployment, defaults)}
+    view = DetailedLambdaDeployment if deployment.is_function else DetailedHttpDeployment
+    return view(**_deployment(deployment), services=service_views(deployment, defaults))
 
 
-def registration_view(deployment: Deployment, defaults: HandlerDefaults) -> dict[str, Any]:
+def registration_view(deployment: Deployment, defaults: HandlerDefaults) -> RegistrationView:
     """The answer to a registration."""
-    return {
-        "id": deployment.id,
-        "services": service_views(deployment, defaults),
-        "min_protocol_version": deployment.protocol_version_min,
-        "max_protocol_version": deployment.protocol_version_max,
-        **_given(sdk_version=deployment.sdk_version),
-    }
+    return RegistrationView(**_discovered(deployment), services=service_views(deployment, defaults))
 
 
-def service_views(deployment: Deployment, defaults: HandlerDefaults) -> list[dict[str, Any]]:
+def service_views(deployment: Deployment, defaults: HandlerDefaults) -> list[ServiceView]:
     """All services of a deployment."""
     return [service_view(deployment, service, defaults) for service in deployment.services.values()]
 
 
 def service_view(
     deployment: Deployment, service: Service, defaults: HandlerDefaults
-) -> dict[str, Any]:
+) -> ServiceView:
     """One service with its handlers."""
     own = service.overrides
-    workflow = service.type is ServiceType.WORKFLOW
+    is_workflow = service.type is ServiceType.WORKFLOW
+    workflow_ms = _workflow_retention(service, defaults) if is_workflow else None
+    idempotency_ms = _first(own.idempotency_retention_ms, defaults.idempotency_retention_ms)
+    journal_ms = _first(own.journal_retention_ms, defaults.journal_retention_ms)
     inactivity_ms = _first(own.inactivity_timeout_ms, defaults.inactivity_timeout_ms)
     pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
-    return {
-        "name": service.name,
-        "ty": service.type.label,
-        "handlers": handler_views(deployment, service),
-        **_given(documentation=service.documentation, metadata=dict(service.metadata) or None),
-        "deployment_id": deployment.id,
-        "revision": service.revision,
-        "public": service.public,
-        "idempotency_retention": duration_text(
-            _first(own.idempotency_retention_ms, defaults.idempotency_retention_ms)
-        ),
-        **_given(
-            workflow_completion_retention=duration_text(_workflow_retention(service, defaults))
-            if workflow
-            else None
-        ),
-        "journal_retention": duration_text(
-            _first(own.journal_retention_ms, defaults.journal_retention_ms)
-        ),
-        "inactivity_timeout": duration_text(inactivity_ms if pausing else 0),
-        "abort_timeout": duration_text(_first(own.abort_timeout_ms, defaults.abort_timeout_ms)),
-        "enable_lazy_state": bool(own.enable_lazy_state),
-        "state_preload_policy": _preload(own),
-        "retry_policy": _retry(own.retry.apply(defaults.retry)),
-        **_not_applied(deployment, own, "service"),
-    }
+    return ServiceView(
+        name=service.name,
+        ty=service.type.label,
+        handlers=handler_views(deployment, service),
+        documentation=service.documentation,
+        metadata=dict(service.metadata) or None,
+        deployment_id=deployment.id,
+        revision=service.revision,
+        public=service.public,
+        idempotency_retention=duration_text(idempotency_ms),
+        workflow_completion_retention=_text(workflow_ms),
+        journal_retention=duration_text(journal_ms),
+        inactivity_timeout=duration_text(inactivity_ms if pausing else 0),
+        abort_timeout=duration_text(_first(own.abort_timeout_ms, defaults.abort_timeout_ms)),
+        enable_lazy_state=bool(own.enable_lazy_state),
+        state_preload_policy=_preload(own),
+        retry_policy=_retry(own.retry.apply(defaults.retry)),
+        info=_not_applied(deployment, own, "service"),
+    )
 
 
-def handler_views(deployment: Deployment, service: Service) -> list[dict[str, Any]]:
+def handler_views(deployment: Deployment, service: Service) -> list[HandlerView]:
     """All handlers of a service."""
     return [handler_view(deployment, service, known) for known in service.handlers.values()]
 
 
-def handler_view(deployment: Deployment, service: Service, handler: Handler) -> dict[str, Any]:
+def handler_view(deployment: Deployment, service: Service, handler: Handler) -> HandlerView:
     """One handler."""
     own = handler.overrides
     pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
+    return HandlerView(
+        name=handler.name,
+        ty=_HANDLER_TYPES.get(handler.kind),
+        documentation=handler.documentation,
+        metadata=dict(handler.metadata) or None,
+        idempotency_retention=_text(own.idempotency_retention_ms),
+        journal_retention=_text(own.journal_retention_ms),
+        inactivity_timeout=_text(own.inactivity_timeout_ms) if pausing else None,
+        abort_timeout=_text(own.abort_timeout_ms),
+        enable_lazy_state=own.enable_lazy_state,
+        state_preload_policy=_preload(own) if own.tells_preload else None,
+        public=service.public and handler.public is not False,
+        input_description=_describe_input(handler.input),
+        output_description=_describe_output(handler.output),
+        input_json_schema=_input_schema(handler.input),
+        output_json_schema=handler.output.json_schema,
+        retry_policy=_retry_overrides(own.retry),
+        info=_not_applied(deployment, own, "handler"),
+    )
+
+
+def _discovered(deployment: Deployment) -> dict[str, Any]:
     return {
-        "name": handler.name,
-        **_given(
-            ty=_HANDLER_TYPES.get(handler.kind),
-            documentation=handler.documentation,
-            metadata=dict(handler.metadata) or None,
-            idempotency_retention=_text(own.idempotency_retention_ms),
-            journal_retention=_text(own.journal_retention_ms),
-            inactivity_timeout=_text(own.inactivity_timeout_ms) if pausing else None,
-            abort_timeout=_text(own.abort_timeout_ms),
-            enable_lazy_state=own.enable_lazy_state,
-            state_preload_policy=_preload(own) if own.tells_preload else None,
-        ),
-        "public": service.public and handler.public is not False,
-        "input_description": _describe_input(handler.input),
-        "output_description": _describe_output(handler.output),
-        **_given(
-            input_json_schema=_input_schema(handler.input),
-            output_json_schema=handler.output.json_schema,
-        ),
-        "retry_policy": _retry_overrides(own.retry),
-        **_not_applied(deployment, own, "handler"),
+        "id": deployment.id,
+        "min_protocol_version": deployment.protocol_version_min,
+        "max_protocol_version": deployment.protocol_version_max,
+        "sdk_version": deployment.sdk_version,
     }
 
 
 def _deployment(deployment: Deployment) -> dict[str, Any]:
     return {
-        "id": deployment.id,
+        **_discovered(deployment),
         **_place(deployment),
-        **_given(
-            additional_headers=dict(deployment.additional_headers) or None,
-            metadata=dict(deployment.metadata) or None,
-        ),
+        "additional_headers": dict(deployment.additional_headers) or None,
+        "metadata": dict(deployment.metadata) or None,
         "created_at": moment_text(deployment.created_at_ms),
-        "min_protocol_version": deployment.protocol_version_min,
-        "max_protocol_version": deployment.protocol_version_max,
-        **_given(sdk_version=deployment.sdk_version),
     }
 
 
@@ -160,10 +168,8 @@ def _place(deployment: Deployment) -> dict[str, Any]:
     compression = deployment.compression
     return {
         "arn": deployment.uri,
-        **_given(
-            assume_role_arn=deployment.assume_role_arn,
-            compression=None if compression is None else compression.value,
-        ),
+        "assume_role_arn": deployment.assume_role_arn,
+        "compression": None if compression is None else compression.value,
     }
 
 
@@ -178,45 +184,41 @@ def _workflow_retention(service: Service, defaults: HandlerDefaults) -> int:
     return _first(own if own is not None else around, defaults.workflow_completion_retention_ms)
 
 
-def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> dict[str, Any]:
+def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> list[Note] | None:
     """A note for an option that the deployment cannot support."""
     timeout_ms = own.inactivity_timeout_ms
     if timeout_ms is None or deployment.mode is ProtocolMode.BIDIRECTIONAL:
-        return {}
+        return None
     message = (
         f"The configured inactivity_timeout {duration_text(timeout_ms)} will not be applied "
         f"because the {noun} is exposed in Request/Response mode."
     )
-    return {"info": [{"code": "RT0021", "message": message}]}
+    return [Note("RT0021", message)]
 
 
-def _preload(own: Overrides) -> Any:
-    return "All" if own.preload is None else {"Partial": list(own.preload)}
+def _preload(own: Overrides) -> PreloadPolicy:
+    return "All" if own.preload is None else PartialPreload(list(own.preload))
 
 
-def _retry(policy: InvocationRetryOptions) -> dict[str, Any]:
-    return {
-        "initial_interval": duration_text(policy.initial_interval_ms),
-        "exponentiation_factor": policy.exponentiation_factor,
-        "max_attempts": policy.attempts_max,
-        "max_interval": duration_text(policy.interval_max_ms),
-        "on_max_attempts": policy.on_attempts_max.value.title(),
-    }
+def _retry(policy: InvocationRetryOptions) -> ServiceRetryPolicy:
+    return ServiceRetryPolicy(
+        initial_interval=duration_text(policy.initial_interval_ms),
+        exponentiation_factor=policy.exponentiation_factor,
+        max_attempts=policy.attempts_max,
+        max_interval=duration_text(policy.interval_max_ms),
+        on_max_attempts=policy.on_attempts_max.value.title(),
+    )
 
 
-def _retry_overrides(retry: RetryOverrides) -> dict[str, Any]:
+def _retry_overrides(retry: RetryOverrides) -> HandlerRetryPolicy:
     kind = retry.on_attempts_max
-    return {
-        **_given(
-            initial_interval=_text(retry.initial_interval_ms),
-            exponentiation_factor=retry.exponentiation_factor,
-        ),
-        "max_attempts": retry.attempts_max,
-        **_given(
-            max_interval=_text(retry.interval_max_ms),
-            on_max_attempts=None if kind is None else kind.value.title(),
-        ),
-    }
+    return HandlerRetryPolicy(
+        initial_interval=_text(retry.initial_interval_ms),
+        exponentiation_factor=retry.exponentiation_factor,
+        max_attempts=retry.attempts_max,
+        max_interval=_text(retry.interval_max_ms),
+        on_max_attempts=None if kind is None else kind.value.title(),
+    )
 
 
 def _describe_input(rules: InputRules) -> str:
@@ -255,10 +257,6 @@ def input_content_type(rules: InputRules) -> ContentPattern | None:
     """What a client would send; None for nothing."""
     body = _body_of(rules)
     return None if body is None else body.content
-
-
-def _given(**fields: Any) -> dict[str, Any]:
-    return {name: value for name, value in fields.items() if value is not None}
 
 
 def _text(duration_ms: int | None) -> str | None:

@@ -29,16 +29,12 @@ from restate_node.roles.admin.sql.errors import (
     QueryRefused,
     TooManyQueries,
 )
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery
 from restate_node.types.decoding import is_json, utf8_json
 
 QUERY_BYTES_MAX: Final = 1024 * 1024
 RETRY_AFTER_S: Final = "5"
 """For clients whose query found no place."""
-
-
-class _Query(msgspec.Struct):
-    query: str
 
 
 def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Response]]:
@@ -49,7 +45,7 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
             return _refusal(415, "send the header content-type: application/json")
         try:
             body = await _body(request)
-            sql = msgspec.json.decode(utf8_json(body), type=_Query).query
+            sql = msgspec.json.decode(utf8_json(body), type=SqlQuery).query
         except ClientDisconnect:
             return Response(status_code=400)
         except (msgspec.MsgspecError, UnicodeError, RecursionError, ValueError) as error:

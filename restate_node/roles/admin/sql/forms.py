@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from enum import Enum
+from typing import Any
+
+import msgspec
 
 
 class ResultFormat(Enum):
@@ -10,3 +13,15 @@ class ResultFormat(Enum):
 
     ARROW = "application/vnd.apache.arrow.stream"
     JSON = "application/json"
+
+
+class SqlQuery(msgspec.Struct):
+    """A query in the SQL of DataFusion."""
+
+    query: str
+
+
+class SqlRows(msgspec.Struct):
+    """The result for a client that accepts JSON. A row leaves out its null columns."""
+
+    rows: list[dict[str, Any]]

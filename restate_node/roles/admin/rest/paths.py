@@ -1,0 +1,115 @@
+"""The paths of the admin API, and their description at `/openapi`.
+
+    AdminPath ─┬▶ a route of `rest.application`
+               └▶ an operation of the OpenAPI document, with the JSON schemas of its types
+
+A row names the msgspec types that its handler decodes and encodes. Their names and docstrings
+appear in the document, and in clients that are generated from it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from http import HTTPStatus
+from typing import Any, Final
+
+import msgspec
+
+from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler
+
+_JSON: Final = "application/json"
+_PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """An optional parameter in the query string."""
+
+    name: str
+    type: Any
+    description: str
+
+
+@dataclass(frozen=True, slots=True)
+class AdminPath:
+    """One row of the table of paths."""
+
+    method: str
+    path: str
+    handler: Handler
+    summary: str
+    _: KW_ONLY
+    name: str | None = None
+    """Of the method in generated clients; Restate's, if it has one. None: not in the document."""
+    body: Any = None
+    answers: Mapping[int, Any] = field(default_factory=dict[int, Any])
+    """The type for each status of success, or None for an answer without a body."""
+    query: tuple[Parameter, ...] = ()
+    binary_type: str | None = None
+    """The media type of answers to clients that do not ask for JSON."""
+
+
+def describe(paths: Iterable[AdminPath], version: str) -> dict[str, Any]:
+    """The document, in OpenAPI 3.1."""
+    named = [path for path in paths if path.name is not None]
+    types = [ErrorAnswer, *(kind for path in named for kind in _types(path))]
+    schemas, components = msgspec.json.schema_components(
+        types, ref_template="#/components/schemas/{name}"
+    )
+    schema_of = dict(zip(types, schemas, strict=True))
+    operations: dict[str, dict[str, Any]] = {}
+    for path in named:
+        operations.setdefault(path.path, {})[path.method.lower()] = _operation(path, schema_of)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "Admin API", "version": version},
+        "paths": operations,
+        "components": {"schemas": components},
+    }
+
+
+def _types(path: AdminPath) -> list[Any]:
+    return [path.body, *path.answers.values(), *(parameter.type for parameter in path.query)]
+
+
+def _operation(path: AdminPath, schema_of: Mapping[Any, Any]) -> dict[str, Any]:
+    def content(kind: Any) -> dict[str, Any]:
+        return {} if kind is None else {"content": {_JSON: {"schema": schema_of[kind]}}}
+
+    responses: dict[str, dict[str, Any]] = {
+        str(status): {"description": HTTPStatus(status).phrase, **content(kind)}
+        for status, kind in path.answers.items()
+    }
+    if path.binary_type is not None:
+        binary = {"schema": {"type": "string", "format": "binary"}}
+        responses["200"]["content"][path.binary_type] = binary
+    responses["default"] = {"description": "The request failed", **content(ErrorAnswer)}
+    operation: dict[str, Any] = {
+        "operationId": path.name,
+        "summary": path.summary,
+        "tags": [path.path.split("/")[1]],
+        "parameters": _parameters(path, schema_of),
+        "responses": responses,
+    }
+    if path.body is not None:
+        operation["requestBody"] = {"required": True, **content(path.body)}
+    return operation
+
+
+def _parameters(path: AdminPath, schema_of: Mapping[Any, Any]) -> list[dict[str, Any]]:
+    in_path = [
+        {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
+        for name in _PATH_PARAMETER.findall(path.path)
+    ]
+    in_query = [
+        {
+            "name": one.name,
+            "in": "query",
+            "description": one.description,
+            "schema": schema_of[one.type],
+        }
+        for one in path.query
+    ]
+    return [*in_path, *in_query]
