@@ -192,6 +192,7 @@ def ingress_api(node: Node) -> Ingress:
         body_bytes_max,
         node.memory,
         node.disk_watch.no_room,
+        meters=node.ports.meters,
     )
 
 

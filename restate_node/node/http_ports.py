@@ -9,10 +9,12 @@ from restate_node.node.edges import admin_api, ingress_api
 from restate_node.node.node import Node
 from restate_node.roles.admin.rest.exchange import error_answer as admin_error
 from restate_node.roles.http_ingress.answers import error_answer as ingress_error
+from restate_node.runtime.meters import Readings
 from restate_node.runtime.real.front_address import ListenAddress
 from restate_node.runtime.real.http_server import HttpServer, HttpServerOptions, options_within
 from restate_node.runtime.real.open_files import open_files_max
 from restate_node.runtime.real.tls import TlsPort
+from restate_node.types import metrics
 
 ADMIN_PART: Final = 4
 """This port has few clients, so its part of the open files is that much smaller."""
@@ -26,7 +28,7 @@ def ingress_server(
 ) -> HttpServer:
     """The port of the ingress, for a node that is ready."""
     ingress, options = ingress_api(node), node.options.ingress
-    return HttpServer(
+    server = HttpServer(
         "ingress",
         ingress,
         ingress_error,
@@ -45,6 +47,15 @@ def ingress_server(
         on_drained=ingress.stop_waiting,
         tls=tls,
     )
+    node.ports.meters.readers.append(lambda: _read_ingress(server))
+    return server
+
+
+def _read_ingress(server: HttpServer) -> Readings:
+    traffic = server.traffic()
+    yield metrics.INGRESS_CONNECTIONS_OPENED, traffic.connections_opened
+    yield metrics.INGRESS_CONNECTIONS_CLOSED, traffic.connections_closed
+    yield (metrics.INGRESS_REQUESTS, "rate-limited"), traffic.requests_refused
 
 
 def admin_server(

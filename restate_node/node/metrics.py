@@ -1,145 +1,143 @@
-"""The metrics of a node, under Restate's names, read from the components at each request.
+"""Collects the metrics of a node for a scrape. `types.metrics` declares them.
 
-The append path counts nothing only for this page: the components keep the few numbers that they
-need anyway, and a scrape every few seconds reads them. Some of Restate's metrics are missing, such
-as those of invocations.
+    events ─▶ `Meters` ────────────┬▶ series, by metric ─▶ families of prometheus_client
+    state of the components, now ──┘
+
+The state is read within one turn of the loop. The page may give the loop a turn after each family.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import TypeAlias
 
 from prometheus_client import CollectorRegistry, ProcessCollector
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import Metric as Family
 from prometheus_client.registry import Collector
 
 from restate_node.node.node import Node
+from restate_node.runtime.meters import Meters, Readings
+from restate_node.runtime.ports import Disk, StoreError
+from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.types.processor_messages import ProcessorStatus, ReplayStatus, RunMode
+from restate_node.runtime.real.memory_limit import resident_bytes
+from restate_node.runtime.real.rocksdb_metrics import read_rocksdb
+from restate_node.runtime.summary import WINDOW_S, Distribution, Summary
+from restate_node.types import metrics
+from restate_node.types.gossip import NodeLiveness
+from restate_node.types.metric import QUANTILES, Metric, MetricKind
 
-_LABELS = ("cluster_name", "node_name")
+_Row: TypeAlias = tuple[Sequence[str | int], float | Distribution | Summary]
+"""The values of the labels of a series, and its own value."""
 
 
 def registry_of(node: Node, watchdog: LoopWatchdog) -> CollectorRegistry:
     """All metrics of the node and of its process."""
+    node.ports.meters.summaries[metrics.LOOP_LAG] = watchdog.lag
     registry = CollectorRegistry()
     registry.register(_NodeCollector(node, watchdog))
     ProcessCollector(registry=registry)
     return registry
 
 
+async def keep_sampling(meters: Meters) -> None:
+    """Run the samplers and age the summaries, until cancelled."""
+    for second in count(1):
+        await asyncio.sleep(1)
+        for sample in meters.samplers:
+            sample()
+        if second % WINDOW_S == 0:
+            for summary in meters.summaries.values():
+                summary.age()
+
+
 class _NodeCollector(Collector):
-    """Asks each component that exists."""
+    """Leaves out the metrics that have no series, such as those of other roles."""
 
     def __init__(self, node: Node, watchdog: LoopWatchdog) -> None:
         self._node = node
         self._watchdog = watchdog
-        self._values = (node.options.cluster_name, str(node.options.node_name))
+        options = node.options
+        self._labels = {"cluster_name": options.cluster_name, "node_name": str(options.node_name)}
 
-    def collect(self) -> Iterator[Metric]:
-        yield self._gauge("restate_uptime_seconds", "Age of this process.", self._node.uptime_s)
-        yield self._stalls()
-        yield from self._metadata_versions()
-        yield from self._metadata_server()
-        yield from self._membership()
-        yield from self._log()
-        yield from self._partitions()
+    def collect(self) -> Iterator[Family]:
+        meters, rows = self._node.ports.meters, defaultdict[Metric, list[_Row]](list)
+        for series, value in (*self._read(), *meters.counts.items(), *meters.summaries.items()):
+            key = (series,) if isinstance(series, Metric) else series
+            rows[key[0]].append((key[1:], value))
+        for topic in metrics.TOPICS:
+            yield from (self._family(one, rows[one]) for one in topic.metrics if one in rows)
 
-    def _stalls(self) -> Metric:
-        text = "Times that the event loop was late by more than 20 ms."
-        family = CounterMetricFamily("restate_event_loop_stalls", text, labels=(*_LABELS, "cause"))
-        for cause, count in self._watchdog.stalls.items():
-            family.add_metric((*self._values, cause.value), count)
-        return family
+    def _read(self) -> Readings:
+        yield from _process(self._node, self._watchdog)
+        yield from _disk(self._node.ports.disk)
+        yield from _cluster(self._node)
+        yield from _raft(self._node)
+        for read in self._node.ports.meters.readers:
+            yield from read()
 
-    def _metadata_versions(self) -> Iterator[Metric]:
-        versions = self._node.cache.versions()._asdict()
-        yield self._labelled(
-            "restate_metadata_version", "Version of each object held here.", "kind", versions
-        )
-
-    def _metadata_server(self) -> Iterator[Metric]:
-        if self._node.metadata_server is None:
-            return
-        status = self._node.metadata_server.status()
-        prefix = "restate_metadata_server_replicated_"
-        yield self._gauge(f"{prefix}term", "Raft term.", status.term)
-        yield self._gauge(f"{prefix}applied_lsn", "Last applied index.", status.applied)
-        yield self._gauge(f"{prefix}committed_lsn", "Last committed index.", status.committed)
-        yield self._gauge(f"{prefix}first_index", "First index in the log.", status.first_index)
-        yield self._gauge(f"{prefix}last_index", "Last index in the log.", status.last_index)
-        yield self._gauge(f"{prefix}leader_id", "Leader, 0 if unknown.", status.leader or 0)
-        yield self._gauge(
-            f"{prefix}snapshot_size_bytes", "Size of the last image.", status.snapshot_bytes
-        )
-
-    def _membership(self) -> Iterator[Metric]:
-        if self._node.membership is None:
-            return
-        states = Counter(state.value for state in self._node.membership.states.value.values())
-        yield self._labelled(
-            "restate_failure_detector_nodes", "Members by state.", "state", dict(states)
-        )
-
-    def _log(self) -> Iterator[Metric]:
-        logs = self._node.cache.logs.value
-        yield self._gauge("restate_bifrost_logs", "Logs of the cluster.", len(logs.chains))
-        if self._node.bifrost is not None:
-            yield self._counter(
-                "restate_bifrost_sequencer_committed_records",
-                "Records committed by the sequencers of this process.",
-                self._node.provider.committed_records,
-            )
-        if self._node.log_server is not None:
-            yield self._gauge(
-                "restate_log_server_ready",
-                "1 while the log server accepts records.",
-                int(self._node.log_server.is_ready),
-            )
-
-    def _partitions(self) -> Iterator[Metric]:
-        table = self._node.cache.partition_table.value
-        yield self._gauge("restate_num_partitions", "Of the cluster.", len(table.partitions))
-        if self._node.worker is None:
-            return
-        statuses = self._node.worker.statuses()
-        active = [s for s in statuses if s.replay_status is ReplayStatus.ACTIVE]
-        leaders = [s for s in statuses if s.effective_mode is RunMode.LEADER]
-        yield self._gauge("restate_num_active_partitions", "Caught up, here.", len(active))
-        yield self._gauge("restate_num_active_partition_leaders", "Led here.", len(leaders))
-        stores = len(self._node.worker.stores())
-        yield self._gauge("restate_partition_store_num_open", "Open stores.", stores)
-        lags = {str(s.partition): lag for s in statuses if (lag := _lag(s)) is not None}
-        yield self._labelled(
-            "restate_partition_applied_lsn_lag", "Records not yet applied.", "partition", lags
-        )
-        yield from self._applied(statuses)
-
-    def _applied(self, statuses: Sequence[ProcessorStatus]) -> Iterator[Metric]:
-        applied = {str(s.partition): s.applied_lsn for s in statuses if s.applied_lsn is not None}
-        yield self._labelled(
-            "restate_partition_applied_lsn", "Last applied record.", "partition", applied
-        )
-
-    def _gauge(self, name: str, text: str, value: float) -> Metric:
-        family = GaugeMetricFamily(name, text, labels=_LABELS)
-        family.add_metric(self._values, value)
-        return family
-
-    def _counter(self, name: str, text: str, value: float) -> Metric:
-        family = CounterMetricFamily(name, text, labels=_LABELS)
-        family.add_metric(self._values, value)
-        return family
-
-    def _labelled(self, name: str, text: str, label: str, values: Mapping[str, int]) -> Metric:
-        family = GaugeMetricFamily(name, text, labels=(*_LABELS, label))
-        for key, value in values.items():
-            family.add_metric((*self._values, key), value)
+    def _family(self, metric: Metric, rows: Sequence[_Row]) -> Family:
+        name, is_counter = metric.name, metric.kind is MetricKind.COUNTER
+        stem = name.removesuffix("_total") if is_counter else name
+        family = Family(stem, metric.meaning, metric.kind.value)
+        for values, source in rows:
+            named = zip(metric.labels, map(str, values), strict=False)
+            labels = self._labels | {label: text for label, text in named if text}
+            value = source.read() if isinstance(source, Summary) else source
+            if not isinstance(value, Distribution):
+                family.add_sample(name, labels, value)
+                continue
+            for quantile, found in zip(QUANTILES, value.quantiles, strict=False):
+                family.add_sample(name, labels | {"quantile": str(quantile)}, found)
+            family.add_sample(f"{name}_sum", labels, value.total)
+            family.add_sample(f"{name}_count", labels, value.events)
         return family
 
 
-def _lag(status: ProcessorStatus) -> int | None:
-    if status.target_tail_lsn is None or status.applied_lsn is None:
-        return None
-    return max(0, status.target_tail_lsn - status.applied_lsn - 1)
+def _process(node: Node, watchdog: LoopWatchdog) -> Readings:
+    yield metrics.UPTIME, node.uptime_s
+    if resident := resident_bytes():
+        yield metrics.RESIDENT_MEMORY, resident
+    for cause, stalls in watchdog.stalls.items():
+        yield (metrics.LOOP_STALLS, cause.value), stalls
+
+
+def _disk(disk: Disk) -> Readings:
+    with suppress(StoreError):  # a broken disk must not hide the other metrics
+        space = disk.space()
+        yield metrics.DISK_FREE, space.free_bytes
+        yield metrics.DISK_SIZE, space.size_bytes
+        if isinstance(disk, RealDisk):
+            yield from read_rocksdb(disk)
+
+
+def _cluster(node: Node) -> Readings:
+    yield metrics.PARTITIONS, len(node.cache.partition_table.value.partitions)
+    yield metrics.LOGS, len(node.cache.logs.value.chains)
+    for kind, version in node.cache.versions()._asdict().items():
+        yield (metrics.METADATA_VERSION, kind), version
+    if node.bifrost is not None:
+        yield metrics.RECORDS_COMMITTED, node.provider.committed_records
+    if node.log_server is not None:
+        yield metrics.LOG_SERVER_READY, int(node.log_server.is_ready)
+    if node.membership is not None:
+        states = Counter(node.membership.states.value.values())
+        yield from (((metrics.NODES, one.name.lower()), states[one]) for one in NodeLiveness)
+        yield from (((metrics.FORMER_NODES, one.value), states[one]) for one in states)
+
+
+def _raft(node: Node) -> Readings:
+    if node.metadata_server is None:
+        return
+    status = node.metadata_server.status()
+    yield metrics.RAFT_TERM, status.term
+    yield metrics.RAFT_LEADER, status.leader or 0
+    yield metrics.RAFT_APPLIED, status.applied
+    yield metrics.RAFT_COMMITTED, status.committed
+    yield metrics.RAFT_FIRST, status.first_index
+    yield metrics.RAFT_LAST, status.last_index
+    yield metrics.RAFT_SNAPSHOT_SIZE, status.snapshot_bytes

@@ -277,6 +277,7 @@ class Node:
             lambda node: alive_in(membership, node),
             SequencerOptions(),
             min(options.record_cache_memory_size_bytes, self.shares.record_cache),
+            self.ports.meters,
         )
         backoff = Backoff(
             options.append_retry_min_interval_ms / 1000,
@@ -348,6 +349,7 @@ class Node:
             service_control,
             self.memory,
             self.cluster_format,
+            meters=self.ports.meters,
         )
 
     async def _ask_node(self, node: PlainNodeId) -> NodeState:
@@ -461,6 +463,7 @@ class Node:
             self.ports.stream(),
             self.tasks,
             knows_cluster=self._was_provisioned,
+            meters=self.ports.meters,
         )
 
     def _build_forming(self) -> Forming:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, ObjectStore, Transport
 from restate_node.runtime.services import ServiceTransport
 
@@ -24,6 +25,7 @@ class Ports:
 
     memory_bytes: int = 4 * 1024**3
     """Free memory at the start, divided by `protocol.memory_shares`."""
+    meters: Meters = field(default_factory=Meters)
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

@@ -30,6 +30,7 @@ from restate_node.node.boot import BootError
 from restate_node.node.edges import grpc_handlers, node_ctl, pages
 from restate_node.node.http_ports import admin_server, ingress_server
 from restate_node.node.marker import MarkerError
+from restate_node.node.metrics import keep_sampling
 from restate_node.node.node import Node
 from restate_node.node.node_ctl import AddressKind, NamedAddress
 from restate_node.node.port_security import PortSecurity
@@ -40,6 +41,7 @@ from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.log_server.start import CannotStart
 from restate_node.roles.metadata_server.service import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, StoreError
 from restate_node.runtime.real.certificates import CertificateError
 from restate_node.runtime.real.clock import RealClock
@@ -119,6 +121,7 @@ async def run_process(options: NodeOptions) -> int:
     watchdog.start()
     returning = return_unused(memory_bytes // 2)
     node.tasks.spawn(TaskKind.BACKGROUND, "unused memory", returning)
+    node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
     with ExitStack() as resources:
         sockets = _sockets(options, resources)
         await _serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
@@ -154,8 +157,9 @@ def _build(
         seed = int.from_bytes(os.urandom(16), "big")
         rng = random.Random(seed)
         objects = _objects(options, random.Random(rng.getrandbits(64)))
-        services = _services(options)
-        ports = Ports(RealClock(), data_plane, disk, rng, objects, services, memory_bytes)
+        meters = Meters()
+        services = _services(options, meters)
+        ports = Ports(RealClock(), data_plane, disk, rng, objects, services, memory_bytes, meters)
         return Node(options, ports, str(directory)), data_plane
     except (StoreError, MarkerError) as error:
         raise StartError(str(error)) from None
@@ -169,12 +173,12 @@ def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
     return None if opened is None else opened[0]
 
 
-def _services(options: NodeOptions) -> ServiceTransport | None:
+def _services(options: NodeOptions, meters: Meters) -> ServiceTransport | None:
     """Workers call services, admins discover them."""
     if not {Role.WORKER, Role.ADMIN} & set(options.roles):
         return None
     try:
-        return open_services(options, RealClock())
+        return open_services(options, RealClock(), meters)
     except IdentityKeyError as error:
         raise StartError(str(error)) from None
 

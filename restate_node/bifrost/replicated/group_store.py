@@ -32,8 +32,10 @@ from restate_node.protocol.log.append_wave import (
     WaveEffect,
 )
 from restate_node.protocol.log.sequencer import StoreGroup
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
+from restate_node.types import metrics
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import PlainNodeId, loglet_text
 from restate_node.types.log_messages import AppendStatus, LogletHeader, Status, Store, StoredRun
@@ -67,12 +69,22 @@ class SequencerContext:
     loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     graylist: Graylist = field(default_factory=lambda: Graylist(GRAYLIST_PENALTY_MS))
     known_tail: Watch[LogletTail] = field(default_factory=_open_tail)
+    meters: Meters = field(default_factory=Meters)
 
 
 class GroupStore:
     """Stores one group: runs the effects of its `AppendWave`."""
 
-    __slots__ = ("_context", "_group", "_on_ended", "_store", "_timer", "_wave")
+    __slots__ = (
+        "_began_s",
+        "_context",
+        "_group",
+        "_now_s",
+        "_on_ended",
+        "_store",
+        "_timer",
+        "_wave",
+    )
 
     def __init__(
         self, context: SequencerContext, group: StoreGroup[OnAppended], on_ended: OnEnded
@@ -82,6 +94,7 @@ class GroupStore:
         self._context = context
         self._group = group
         self._on_ended = on_ended
+        self._began_s = self._now_s = context.clock.monotonic()
         self._wave = AppendWave(context.nodes.checker, context.rng, context.graylist, pause)
         self._timer: asyncio.TimerHandle | None = None
         self._store = Store(
@@ -114,6 +127,7 @@ class GroupStore:
                 case SendStore(node):
                     self._send(node)
                 case Committed():
+                    self._count_commit()
                     self._stop_timer()
                     self._on_ended(self._group, AppendStatus.OK)
                 case NextWaveAfter(milliseconds):
@@ -133,17 +147,27 @@ class GroupStore:
         timeout_s = STORE_TIMEOUT_S + transfer_s(len(self._store.body))
         if self._timer is None:
             self._start_timer(timeout_s, self._timed_out)
+        sent_s = self._now_s
         self._context.fabric.submit(
-            node, self._store, lambda reply: self._replied(node, reply), timeout_s=timeout_s
+            node, self._store, lambda reply: self._replied(node, reply, sent_s), timeout_s=timeout_s
         )
 
-    def _replied(self, node: PlainNodeId, reply: msgspec.Struct | RpcFailure) -> None:
+    def _replied(
+        self, node: PlainNodeId, reply: msgspec.Struct | RpcFailure, sent_s: float
+    ) -> None:
         if self._context.known_tail.value.is_sealed:
             return
         if isinstance(reply, LogletHeader):
             self._run(self._wave.replied(node, Status(reply.status), self._now()))
+            durations = self._context.meters.summaries[metrics.STORE_DURATION, f"N{node}"]
+            durations.observe(self._now_s - sent_s)
         else:
             self._run(self._wave.failed(node, self._now()))
+
+    def _count_commit(self) -> None:
+        meters = self._context.meters
+        meters.counts[metrics.BYTES_COMMITTED] += len(self._store.body)
+        meters.summaries[metrics.APPEND_DURATION].observe(self._now_s - self._began_s)
 
     def _timed_out(self) -> None:
         self._timer = None
@@ -159,4 +183,6 @@ class GroupStore:
             self._timer = None
 
     def _now(self) -> int:
-        return int(self._context.clock.monotonic() * 1000)
+        """Read the clock, once for each event."""
+        self._now_s = self._context.clock.monotonic()
+        return int(self._now_s * 1000)

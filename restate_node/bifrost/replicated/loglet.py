@@ -27,7 +27,9 @@ from restate_node.bifrost.replicated.record_cache import RecordCache
 from restate_node.bifrost.replicated.transfer_time import ReadPatience, transfer_s
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.loglet_runs import Span, part, span
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
+from restate_node.types import metrics
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import (
     GenerationalNodeId,
@@ -73,6 +75,7 @@ class ReplicatedLoglet:
         cache: RecordCache,
         is_alive: IsAlive,
         sequencer: LocalSequencer | None,
+        meters: Meters | None = None,
     ) -> None:
         self._nodes = nodes
         self._fabric = fabric
@@ -80,6 +83,7 @@ class ReplicatedLoglet:
         self._cache = cache
         self._is_alive = is_alive
         self._sequencer = sequencer
+        self._counts = (meters or Meters()).counts
         self._procedures = Procedures(nodes, fabric, rng)
         self._remote_tail = Watch(LogletTail(TailState.OPEN, OLDEST_OFFSET))
         self._proven_end: LogletTail | None = None
@@ -106,7 +110,10 @@ class ReplicatedLoglet:
 
     def append(self, batch: RecordBatch, on_appended: OnAppended) -> bool:
         if self._sequencer is not None:
-            return self._sequencer.append(batch, on_appended)
+            is_taken = self._sequencer.append(batch, on_appended)
+            self._counts[metrics.RECORDS_ENQUEUED] += batch.count if is_taken else 0
+            return is_taken
+        self._counts[metrics.RECORDS_ENQUEUED] += batch.count
         loglet = self.id
         log, segment = loglet_log(loglet), loglet_segment(loglet)
         request = Append(log, segment, loglet, batch.count, batch.body)
@@ -248,6 +255,8 @@ class ReplicatedLoglet:
             last = runs[-1]
             tail = LogletOffset(last.first_offset + last.count)
             header = LogletHeader(Status.OK, tail, self.known_tail.value.offset, False)
+            self._counts[metrics.RECORDS_READ] += tail - from_offset
+            self._counts[metrics.RECORDS_READ_FROM_CACHE] += tail - from_offset
             return Records(header, LogletOffset(0), tail, runs)
         return await self._read_remote(window, bytes_max)
 
@@ -266,6 +275,7 @@ class ReplicatedLoglet:
                 return answer
             runs = contiguous(answer.runs, window.first)
             if runs:
+                self._counts[metrics.RECORDS_READ] += span(runs[-1]).tail - window.first
                 return Records(answer.header, answer.trim_point, span(runs[-1]).tail, runs)
         await asyncio.sleep(0)  # all failed at once: let other tasks run before the caller retries
         raise LogletUnavailable(

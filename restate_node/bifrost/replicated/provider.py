@@ -23,6 +23,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log.sequencer import SequencerOptions
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.types.fabric import Peer
 from restate_node.types.ids import (
@@ -61,6 +62,7 @@ class ReplicatedProvider:
         is_alive: IsAlive,
         options: SequencerOptions,
         cache_bytes_max: int,
+        meters: Meters | None = None,
     ) -> None:
         self._metadata = metadata
         self._fabric = fabric
@@ -68,6 +70,7 @@ class ReplicatedProvider:
         self._rng = rng
         self._is_alive = is_alive
         self._options = options
+        self._meters = meters or Meters()
         self._cache = RecordCache(cache_bytes_max)
         self._loglets: OrderedDict[LogletId, ReplicatedLoglet] = OrderedDict()
         self._retired: dict[LogId, SegmentIndex] = {}
@@ -87,7 +90,7 @@ class ReplicatedProvider:
             nodes = LogletNodes(params, self._metadata, lambda: self.repairs_own_server)
             sequencer = self._sequencer(nodes)
             loglet = ReplicatedLoglet(
-                nodes, self._fabric, self._rng, self._cache, self._is_alive, sequencer
+                nodes, self._fabric, self._rng, self._cache, self._is_alive, sequencer, self._meters
             )
             self._loglets[params.loglet_id] = loglet
             self._forget_oldest()
@@ -122,7 +125,9 @@ class ReplicatedProvider:
         retired = self._retired.get(loglet_log(params.loglet_id), -1)
         if loglet_segment(params.loglet_id) <= retired:
             return None
-        context = SequencerContext(nodes, self._fabric, self._clock, self._rng, self._cache)
+        context = SequencerContext(
+            nodes, self._fabric, self._clock, self._rng, self._cache, meters=self._meters
+        )
         sequencer = LocalSequencer(context, self._options)
         sequencer.suspect(self._dead)
         self._sequencers[params.loglet_id] = sequencer

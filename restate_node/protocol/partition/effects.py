@@ -6,9 +6,10 @@ because everything that must survive is in the tables.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
+from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch
 from restate_node.types.invocation_messages import ControlStatus
 from restate_node.types.invocations import Outcome, RawInvocationId
@@ -82,6 +83,8 @@ class Ended:
     target: Target
     outcome: Outcome
     expires_at_ms: int
+    record: InvocationRecord | None = field(default=None, compare=False, repr=False)
+    """Its last record. None if it had ended before, and a repeated call gets the outcome."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,6 +106,11 @@ class InvocationIndex:
         return {**self._stored, **self._invoked.groups()}
 
     @property
+    def stored_groups(self) -> Mapping[Traits, Group]:
+        """All but those of invoked ones, which take time to compute."""
+        return self._stored
+
+    @property
     def is_complete(self) -> bool:
         """It may be asked."""
         return self.is_built and self._unread is None

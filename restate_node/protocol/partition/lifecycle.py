@@ -212,7 +212,7 @@ def complete(
     ended = _keep(machine, invocation, record, outcome)
     expires = ended.expires_at_ms
     assert expires is not None, "it has just ended"
-    machine.effects.append(Ended(invocation, record.target, outcome, expires))
+    machine.effects.append(Ended(invocation, record.target, outcome, expires, ended))
 
 
 def _keep(

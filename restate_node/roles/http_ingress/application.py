@@ -48,6 +48,7 @@ from restate_node.roles.http_ingress.paths import (
     WorkflowRun,
     parse_path,
 )
+from restate_node.roles.http_ingress.request_metrics import RequestMetrics
 from restate_node.roles.http_ingress.requests import (
     ClientLeft,
     IngressRequest,
@@ -62,6 +63,7 @@ from restate_node.roles.http_ingress.submission import (
     workflow_target,
 )
 from restate_node.runtime.memory_budget import MemoryBudget, Share
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
 from restate_node.types.attempts import MalformedMessage
 from restate_node.types.invocation_messages import Attached, AttachStatus
@@ -112,6 +114,7 @@ class Ingress:
         body_bytes_max: Callable[[], int],
         memory: MemoryBudget,
         no_room: Callable[[], str | None] = lambda: None,
+        meters: Meters | None = None,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
         this node accepts no new work, or None.
@@ -122,6 +125,7 @@ class Ingress:
         self._defaults = defaults
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
+        self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._waiting: dict[asyncio.Task[Any], None] = {}
 
     def stop_waiting(self) -> None:
@@ -135,11 +139,13 @@ class Ingress:
         if scope["type"] != "http":
             return
         request = IngressRequest(scope)
+        began_s = self._metrics.admitted()
         with self._memory.share() as memory:
             try:
                 answer = await self._answer(request, receive, memory)
             except ClientLeft:
                 return
+            self._metrics.answered(began_s, request.call, answer)
             headers = [*answer.headers, *_cors(request)]
             headers.append((b"content-length", str(len(answer.body)).encode()))
             await send({"type": "http.response.start", "status": answer.status, "headers": headers})
@@ -197,6 +203,7 @@ class Ingress:
         self, path: CallPath, request: IngressRequest, receive: Receive
     ) -> IngressResponse:
         handler = self._handler(path)
+        request.call = path
         _allow(request, *_CALL_METHODS)
         _check_room(self._no_room())
         idempotency_key = request.idempotency_key()

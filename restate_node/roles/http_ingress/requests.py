@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import parse_qsl
 
 from restate_node.roles.http_ingress.answers import Refused
+from restate_node.roles.http_ingress.paths import CallPath
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.durations import parse_duration_ms
 from restate_node.types.invocations import Header
@@ -53,13 +54,15 @@ class ClientLeft(Exception):
 class IngressRequest:
     """One request without its body."""
 
-    __slots__ = ("_headers", "_query", "method", "raw_path")
+    __slots__ = ("_headers", "_query", "call", "method", "raw_path")
 
     def __init__(self, scope: MutableMapping[str, Any]) -> None:
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()
         self._query: bytes = scope["query_string"]
         self._headers: list[tuple[bytes, bytes]] = list(scope["headers"])
+        self.call: CallPath | None = None
+        """Set once the handler is known to exist."""
 
     def header(self, name: bytes) -> bytes | None:
         """The first value of a header. `name` must be in lower case."""

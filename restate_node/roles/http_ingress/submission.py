@@ -90,6 +90,10 @@ class InvocationClient:
         self._rng = rng
         self._cluster_format = cluster_format
 
+    @property
+    def clock(self) -> Clock:
+        return self._clock
+
     def invocation(self, request: CallRequest) -> Invocation:
         """Create the invocation for a request."""
         handler = request.handler

@@ -37,6 +37,7 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.metadata_kv import encode_command
 from restate_node.protocol.raft.ready import AddMember, RemoveMember, RestoredState
 from restate_node.roles.metadata_server.keeper import MembershipKeeper
+from restate_node.roles.metadata_server.operation_metrics import measured
 from restate_node.roles.metadata_server.raft_transport import RaftTransport
 from restate_node.roles.metadata_server.recovery import (
     RecoveryPlan,
@@ -62,6 +63,7 @@ from restate_node.roles.metadata_server.replica import (
 )
 from restate_node.roles.metadata_server.storage import RaftStorage, StorageMark
 from restate_node.runtime.full_disk import when_there_is_space
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types import metadata_messages as messages
@@ -144,6 +146,7 @@ class MetadataServer:
         *,
         knows_cluster: bool = False,
         on_applied: OnApplied | None = None,
+        meters: Meters | None = None,
     ) -> None:
         """`knows_cluster`: the node's own records say that its cluster was provisioned, so that a
         lost database is not taken for a new node's. `on_applied` gets each applied value.
@@ -160,6 +163,7 @@ class MetadataServer:
         self._tasks = tasks
         self._knows_cluster = knows_cluster
         self._on_applied = on_applied
+        self._meters = meters or Meters()
         self._storage: RaftStorage | None = None
         self._mark = StorageMark(0)
         self._founding = asyncio.Lock()
@@ -458,7 +462,8 @@ class MetadataServer:
         assert replica is not None
         try:
             async with self._in_flight:
-                return await self._operate(replica, operation)
+                with measured(operation, self._meters, self.clock):
+                    return await self._operate(replica, operation)
         except NotLeading as error:
             if isinstance(operation, Provision) and replica.kv.is_provisioned:
                 return Executed(Provisioned(newly_provisioned=False))

@@ -46,6 +46,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.introspection import PAGE_S_MAX, read_rows
 from restate_node.roles.worker.invocation_rows import View
 from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.roles.worker.outbox import Outbox
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.schedules import Schedules
@@ -108,7 +109,10 @@ class LeaderWork:
         self.schedules = Schedules(store, term, services)
         self._timers = Timers(store, term, context.clock, self.schedules)
         self._outbox = Outbox(partition, store, term, context.log, services.partition_table)
-        self.invoker = Invoker(store, services, self, context.tasks, context.clock, context.rng)
+        self._observer = InvocationObserver(partition.id, services, context.clock)
+        self.invoker = Invoker(
+            store, services, self, context.tasks, context.clock, context.rng, self._observer
+        )
         self._tasks: list[asyncio.Task[None]] = []
         self._patches_waiting = 0
 
@@ -151,6 +155,7 @@ class LeaderWork:
                     self.invoker.run(effect)
                 case Ended():
                     self._submissions.ended(effect)
+                    self._observer.ended(effect)
                 case Accepted():
                     self._submissions.accepted(effect, self._loop.time())
                 case ArgumentMissing(invocation, seed):
@@ -159,6 +164,7 @@ class LeaderWork:
                     self._timers.set(at_ms)
                 case MessageSent():
                     self._outbox.sent()
+                    self._observer.message_sent()
                 case StopRun(invocation):
                     self.invoker.stop(invocation)
                 case RunAgainNow(invocation, run):

@@ -30,11 +30,13 @@ from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.introspection import write_large_texts
 from restate_node.roles.worker.log_trimmer import LedPartition, LogTrimmer
+from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.processor import PartitionProcessor
 from restate_node.roles.worker.snapshots import remove_leftovers
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
+from restate_node.types import metrics
 from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.introspection import SYS_JOURNAL
@@ -118,6 +120,9 @@ class PartitionManager:
         self._router.on(ReadSchedules, self._on_read_schedules)
         self._router.serve(ReadRows, self._serve_read_rows)
         remove_leftovers(self._context.disk)
+        measured = PartitionMetrics(self._context, self._processors)
+        self._context.services.meters.samplers.append(measured.sample)
+        self._context.services.meters.readers.append(measured.read)
         tasks = self._context.tasks
         tasks.spawn(TaskKind.WORKER, "partition table of the worker", self._follow_table())
         tasks.spawn(TaskKind.WORKER, "activation of the worker", self._activate())
@@ -136,6 +141,9 @@ class PartitionManager:
         """The stores that are open now, for reading within this turn of the loop."""
         stores = {number: running.processor.store for number, running in self._running.items()}
         return {number: store for number, store in stores.items() if store is not None}
+
+    def _processors(self) -> Mapping[PartitionId, PartitionProcessor]:
+        return {number: running.processor for number, running in self._running.items()}
 
     def _led(self) -> list[tuple[LedPartition, tuple[PlainNodeId, ...]]]:
         """What this node leads, each with its replicas."""
@@ -259,6 +267,7 @@ class PartitionManager:
         """Start a successor if an order stopped the processor. After the node's shutdown, there is
         none."""
         if self._running.pop(number).is_stopping:
+            self._context.services.meters.counts[metrics.PROCESSOR_STOPS, "ordered"] += 1
             self._reconcile(number)
 
     def _mode(self, order: ProcessorOrder) -> RunMode:

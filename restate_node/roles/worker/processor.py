@@ -34,6 +34,7 @@ from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.replay import Replay
 from restate_node.roles.worker.snapshots import SNAPSHOT_FAILURES, PartitionSnapshots
 from restate_node.runtime.ports import StoreError, StoreFull
+from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.fabric import RpcCode, RpcFailure
@@ -127,6 +128,11 @@ class PartitionProcessor:
         self._bootstrap = Bootstrap(partition, context)
 
     @property
+    def life(self) -> ProcessorLife | None:
+        """For reading; None between two lives."""
+        return self._life
+
+    @property
     def store(self) -> PartitionStore | None:
         """The open store, for reading; None between two lives."""
         return None if self._life is None else self._life.store
@@ -182,13 +188,15 @@ class PartitionProcessor:
 
     async def run(self) -> None:
         """Until cancelled, or until it has asked the node to stop."""
-        loop = asyncio.get_running_loop()
+        loop, counts = asyncio.get_running_loop(), self._context.services.meters.counts
         while True:
+            counts[metrics.PROCESSOR_STARTS, self._partition.id] += 1
             try:
                 await self._live()
             except Exception as failure:
                 if loop.is_closed():
                     raise  # Not a failure: an abandoned coroutine is unwound without its loop.
+                counts[metrics.PROCESSOR_STOPS, "failed"] += 1
                 cause = _first_cause(failure)
                 if isinstance(cause, NewerFormat):
                     self._context.tasks.request_shutdown(str(cause), cause)

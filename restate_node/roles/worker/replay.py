@@ -29,7 +29,7 @@ from restate_node.roles.worker.errors import StoreAheadOfLog, TrimGapEncountered
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreBusy
 from restate_node.runtime.watch import Watch
-from restate_node.types import records
+from restate_node.types import metrics, records
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition
@@ -141,15 +141,18 @@ class Replay:
         """Apply records while there is time, at least one; how many, and their effects."""
         effects: list[Effect] = []
         clock, first = self._context.clock, self._store.applied + 1
-        due_s = clock.monotonic() + SLICE_S_MAX
+        now_s, summaries = clock.monotonic(), self._context.services.meters.summaries
+        due_s = now_s + SLICE_S_MAX
         for lsn, record in enumerate(part, first):
-            if lsn > first and clock.monotonic() > due_s:
+            if now_s > due_s:
                 return lsn - first, effects
             envelope = decode_record(record)
             if isinstance(envelope, Unreadable):
                 raise self._unreadable(Lsn(lsn), envelope)
             raise_format(self._partition.id, format_of_record(record), transaction)
             effects += apply(self._partition, journal_codec, Lsn(lsn), envelope, transaction)
+            began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
+            summaries[metrics.APPLY_DURATION, command].observe(now_s - began_s)
         return len(part), effects
 
     def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:

@@ -108,6 +108,11 @@ class PartitionSnapshots:
         """Every retained snapshot holds the records up to here; None when that is not known."""
         return None if self._status is None else self._status.archived_lsn
 
+    @property
+    def newest(self) -> RetainedSnapshot | None:
+        """None if there is none, or the repository was not read yet."""
+        return None if self._status is None else self._status.latest
+
     async def create(self, at_least: Lsn | None) -> RetainedSnapshot:
         """Take a snapshot of what is applied now. Returns an existing one if it is as new or
         reaches `at_least`. Raises SNAPSHOT_FAILURES. Cancellation-safe.

@@ -59,7 +59,7 @@ class RealDisk:
         each to several disks of a process.
         """
         self._base = base.absolute()
-        self._memory = memory or StoreMemory()
+        self.memory = memory or StoreMemory()
         self.courtesy = courtesy or Courtesy()
         self._lock_descriptor: int | None = None
         self._stores: WeakValueDictionary[str, RocksStore] = WeakValueDictionary()
@@ -112,7 +112,7 @@ class RealDisk:
         with _mapped_errors(f"open store {path}"):
             self._make_directory(place)
         store = self._stores[path] = RocksStore(
-            place, options, self._memory, self._place, self.courtesy.synced
+            place, options, self.memory, self._place, self.courtesy.synced
         )
         return store
 

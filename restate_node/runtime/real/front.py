@@ -82,6 +82,7 @@ class Front:
         self._tls = tls
         self._unidentified = ConnectionPlaces[asyncio.Transport](self.options.unidentified_max)
         self._bound: ListenAddress | None = None
+        self.handed_over_count = 0
         self.started = asyncio.Event()
         """Set once the port accepts connections."""
 
@@ -144,6 +145,7 @@ class Front:
     def hand_over(self, transport: asyncio.Transport, head: bytes) -> None:
         """Pass the connection to its protocol."""
         self.forget(transport)
+        self.handed_over_count += 1
         acceptor = self._magical if head.startswith(self.magic) else self._ordinary
         try:
             transport.set_protocol(acceptor(transport, head))

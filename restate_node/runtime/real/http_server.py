@@ -89,6 +89,15 @@ def options_within(files_max: int, options: HttpServerOptions) -> HttpServerOpti
     )
 
 
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """Connections count from their first bytes."""
+
+    connections_opened: int
+    connections_closed: int
+    requests_refused: int
+
+
 class HttpServer:
     """Serves one application on a port."""
 
@@ -109,7 +118,7 @@ class HttpServer:
         options = options or HttpServerOptions()
         self._options = options
         self._on_drained = on_drained
-        bounded = _Bounded(application, error_answer, options)
+        bounded = self._bounded = _Bounded(application, error_answer, options)
         self._http1 = Http1Clients(
             bounded,
             error_answer,
@@ -156,6 +165,12 @@ class HttpServer:
         """The address of the port. Valid after `started`."""
         return self._front.bound
 
+    def traffic(self) -> Traffic:
+        """Since the start."""
+        opened = self._front.handed_over_count
+        still_open = len(self._http1.connections) + len(self._http2)
+        return Traffic(opened, opened - still_open, self._bounded.refused_count)
+
     async def run(self) -> None:
         """Serve until cancelled; raises AddressUnusable."""
         try:
@@ -177,9 +192,11 @@ class _Bounded:
         self._error_answer = error_answer
         self._options = options
         self._running = 0
+        self.refused_count = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._running >= self._options.requests_max:
+            self.refused_count += 1
             text = f"more than {self._options.requests_max} requests at once: try again later"
             headers, body = self._error_answer(503, text)
             headers = [*headers, (b"retry-after", b"1")]

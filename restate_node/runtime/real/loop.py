@@ -34,6 +34,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, TypeVar
 
+from restate_node.runtime.summary import Summary
+
 try:
     from uvloop import new_event_loop
 except ModuleNotFoundError:
@@ -123,6 +125,8 @@ class LoopWatchdog:
         """Processor time of the loop's thread at the last tick."""
         self.stalls = dict.fromkeys(StallCause, 0)
         """The number of stalls."""
+        self.lag = Summary()
+        """How late the ticks were, in seconds."""
         self._stack = ""
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = threading.Event()
@@ -151,6 +155,7 @@ class LoopWatchdog:
         used_ms = (time.thread_time() - self._used_s) * 1000
         stack, self._stack = self._stack, ""
         self._schedule(loop)
+        self.lag.observe(max(0.0, late_ms / 1000))
         if late_ms > late_ms_max:
             cause = StallCause.WORK if used_ms > late_ms_max else StallCause.WAITING
             self.stalls[cause] += 1

@@ -334,6 +334,16 @@ class RocksStore:
         """How many RocksDB keeps; families of the port may share one."""
         return len(self._columns())
 
+    def property_of_database(self, name: str) -> str:
+        """A property of RocksDB. Raises StoreError."""
+        return self._opened().property_value(f"rocksdb.{name}") or ""
+
+    def property_by_column(self, name: str) -> dict[str, str]:
+        """A property of RocksDB, for each column family."""
+        columns = self._options.families if self._options.write_ahead_log else (DEFAULT_COLUMN,)
+        values = (home.rows.property_value(f"rocksdb.{name}") or "" for home in self._columns())
+        return dict(zip(columns, values, strict=False))
+
     # ------------------------------------------------------------ on threads
 
     async def flush(self) -> None:

@@ -66,6 +66,12 @@ class StoreMemory:
     """Above it stores flush early; they never wait for each other."""
     block_cache: Cache = field(init=False)
     write_buffers: WriteBufferManager = field(init=False)
+    tuned: dict[tuple[StoreOptions, LogReplay], Options] = field(
+        init=False, compare=False, default_factory=dict[tuple[StoreOptions, LogReplay], Options]
+    )
+    """Equal stores share their options, and thus their statistics: each set of statistics needs
+    memory for every processor of the machine, and time in every scrape.
+    """
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "block_cache", Cache(self.block_cache_bytes_max))
@@ -78,6 +84,12 @@ def rocksdb_options(
     options: StoreOptions, memory: StoreMemory, recovery: LogReplay = LogReplay.WHOLE
 ) -> Options:
     """Options of a database and of each of its column families."""
+    if (options, recovery) not in memory.tuned:
+        memory.tuned[options, recovery] = _tuned(options, memory, recovery)
+    return memory.tuned[options, recovery]
+
+
+def _tuned(options: StoreOptions, memory: StoreMemory, recovery: LogReplay) -> Options:
     # Raw mode: bytes in, bytes out. The default pickles values, and pickle runs what it reads.
     tuned = Options(raw_mode=True)
     tuned.create_if_missing(True)
@@ -85,6 +97,7 @@ def rocksdb_options(
     _bound_memory(tuned, options, memory)
     _bound_files(tuned, options)
     _be_quiet(tuned)
+    tuned.enable_statistics()
     if options.write_ahead_log:
         tuned.set_compression_type(DBCompressionType.none())
         _compact_seldom(tuned)
@@ -149,6 +162,6 @@ def _be_quiet(tuned: Options) -> None:
     # The binding has no setter for the level of RocksDB's info log: bound its size instead.
     tuned.set_keep_log_file_num(INFO_LOG_FILES_MAX)
     tuned.set_max_log_file_size(INFO_LOG_BYTES_MAX)
-    # Periodic statistics wake the process for nothing that we read.
+    # A scrape reads the statistics. Periodic dumps would wake the process for nothing.
     tuned.set_stats_dump_period_sec(0)
     tuned.set_stats_persist_period_sec(0)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from restate_node.protocol.invocation.session import ServiceCodec
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import HIGHEST_FORMAT
@@ -30,6 +31,7 @@ class Services:
     journal: JournalCodec
     frames: ServiceCodec
     memory: MemoryBudget
+    meters: Meters = field(default_factory=Meters, kw_only=True)
     cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
 
 

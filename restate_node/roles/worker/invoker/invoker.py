@@ -21,8 +21,10 @@ from restate_node.protocol.partition.invocation_table import read_invocation, ru
 from restate_node.protocol.partition.tables import TableReader
 from restate_node.roles.worker.invoker.context import RunLog, Services
 from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types import metrics
 from restate_node.types.invocations import RawInvocationId
 
 logger = structlog.get_logger(__name__)
@@ -39,6 +41,7 @@ class Invoker:
         tasks: TaskCenter,
         clock: Clock,
         rng: Random,
+        observer: InvocationObserver,
     ) -> None:
         self._store = store
         self._services = services
@@ -46,6 +49,7 @@ class Invoker:
         self._tasks = tasks
         self._clock = clock
         self._rng = rng
+        self._observer = observer
         self._runs: dict[RawInvocationId, InvocationRun] = {}
         self._running: dict[RawInvocationId, asyncio.Task[None]] = {}
         self._waiting: deque[RawInvocationId] = deque()
@@ -79,6 +83,10 @@ class Invoker:
         """All that have a task; the others wait for their turn."""
         return [self._runs[invocation] for invocation in self._running if invocation in self._runs]
 
+    def queued(self) -> list[tuple[str, int]]:
+        """For each run that waits for its turn: the service, and since when."""
+        return [run.queued for run in self._runs.values() if run.queued is not None]
+
     # ------------------------------------------------------------ what the log says
 
     def run(self, effect: RunInvocation) -> None:
@@ -96,9 +104,12 @@ class Invoker:
             self._log,
             self._clock,
             self._rng,
+            self._observer,
         )
         self._waiting.append(effect.invocation)
         self._start_waiting()
+        if self._waiting:
+            self._runs[effect.invocation].note_queued()
 
     def stop(self, invocation: RawInvocationId) -> None:
         """Stop the run of the invocation, if there is one."""
@@ -131,6 +142,7 @@ class Invoker:
                 continue
             task = self._tasks.spawn(TaskKind.PARTITION_PROCESSOR, "invocation", run.drive())
             self._running[invocation] = task
+            self._services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
             task.add_done_callback(lambda task, run=run: self._ended(run, task))
 
     def _ended(self, run: InvocationRun, task: asyncio.Task[None]) -> None:

@@ -44,6 +44,7 @@ from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.context import RunLog, Services
 from restate_node.roles.worker.invoker.events import paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
+from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.types.attempts import (
@@ -84,6 +85,7 @@ class InvocationRun:
         log: RunLog,
         clock: Clock,
         rng: Random,
+        observer: InvocationObserver,
     ) -> None:
         self.invocation = invocation
         self.number = number
@@ -92,6 +94,8 @@ class InvocationRun:
         self._log = log
         self._clock = clock
         self._rng = rng
+        self._observer = observer
+        self._end: RunEnd | None = None
         self._memory = services.memory.share()
         self._unwritten = 0
         """Reports that are on their way to the log, and in memory."""
@@ -110,9 +114,17 @@ class InvocationRun:
         self.next_retry_ms: int | None = None
         self.deployment: str | None = None
         self.server: str | None = None
+        self.queued: tuple[str, int] | None = None
+        """While the run waits for its turn: its service, and since when."""
+
+    def note_queued(self) -> None:
+        """The run cannot begin at once."""
+        if (record := read_invocation(self._store, self.invocation)) is not None:
+            self.queued = record.target.service, record.modified_at_ms
 
     async def drive(self) -> None:
         """Until an end is reported. Cancellation-safe: the journal knows how far it got."""
+        self.queued = None
         try:
             while True:
                 result = await self._try()
@@ -132,6 +144,7 @@ class InvocationRun:
     def report(self, progress: AttemptProgress) -> None:
         """Write a report of this run."""
         self._log.report(progress, self._written)
+        self._end = progress.end
         self._reports += 1
         self._unwritten += 1
 
@@ -160,6 +173,7 @@ class InvocationRun:
 
     async def _try(self) -> Reported | AttemptFailure:
         record = self._record()
+        began_s = self._observer.attempt_began()
         place = self._place(record)
         if isinstance(place, AttemptFailure):
             return place
@@ -180,6 +194,7 @@ class InvocationRun:
         finally:
             self.attempt = None
             self.server = attempt.server or self.server
+            self._observer.attempt_ended(began_s, self._end)
         outcome = type(result).__name__.lower()
         logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
         if attempt.has_reported:
@@ -275,6 +290,7 @@ class InvocationRun:
         events = self._events(failure)
         self.last_failure = failure
         step = next_step(self._policy(), self.failures, failure, self._rng.random())
+        self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
         target = self._record().target
         logger.warning(
             "attempt failed",

@@ -2,16 +2,48 @@
 
 from __future__ import annotations
 
-from prometheus_client import CollectorRegistry
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
+import asyncio
+from collections.abc import Iterator
+from time import thread_time
+from typing import Final
+
+from prometheus_client import CollectorRegistry, Metric
+from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
+from prometheus_client.utils import floatToGoString  # pyright: ignore[reportUnknownVariableType]
 
 from restate_node.runtime.real.control_plane.handlers import Page, PageHandler
+
+TURN_S_MAX: Final = 0.01
 
 
 def metrics_page(registry: CollectorRegistry) -> PageHandler:
     """A page that reads the registry anew for each request."""
 
     async def render() -> Page:
-        return Page(200, CONTENT_TYPE_PLAIN_0_0_4, generate_latest(registry))
+        lines, began_s = list[str](), thread_time()
+        for family in registry.collect():
+            lines += _lines(family)
+            if thread_time() - began_s > TURN_S_MAX:
+                await asyncio.sleep(0)
+                began_s = thread_time()
+        return Page(200, CONTENT_TYPE_PLAIN_0_0_4, "".join(lines).encode())
 
     return render
+
+
+def _lines(family: Metric) -> Iterator[str]:
+    """The library's writer adds `_total` to the name of every counter. Two of Restate's lack it."""
+    name = family.samples[0].name if family.type == "counter" and family.samples else family.name
+    yield f"# HELP {name} {_escaped(family.documentation)}\n# TYPE {name} {family.type}\n"
+    for sample in family.samples:
+        labels = ",".join(f"{key}={_quoted(text)}" for key, text in sorted(sample.labels.items()))
+        series = f"{sample.name}{{{labels}}}" if labels else sample.name
+        yield f"{series} {floatToGoString(sample.value)}\n"
+
+
+def _escaped(text: str) -> str:
+    return text.replace("\\", r"\\").replace("\n", r"\n")
+
+
+def _quoted(text: str) -> str:
+    return '"' + _escaped(text).replace('"', r"\"") + '"'

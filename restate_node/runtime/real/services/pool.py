@@ -23,6 +23,7 @@ import asyncio
 import ssl
 from collections import deque
 
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.services.connecting import connect
 from restate_node.runtime.real.services.stream import (
     Peer,
@@ -36,13 +37,18 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceUnreachable,
 )
+from restate_node.types import metrics
 
 
 class ServicePool:
     """`stream` is for the transport; the rest is what connections tell."""
 
     def __init__(
-        self, peer: Peer, options: ServiceTransportOptions, security: ssl.SSLContext | None
+        self,
+        peer: Peer,
+        options: ServiceTransportOptions,
+        security: ssl.SSLContext | None,
+        meters: Meters | None = None,
     ) -> None:
         self.peer = peer
         self._options = options
@@ -54,6 +60,9 @@ class ServicePool:
         self._capacity = 1 if http1 else options.streams_max
         """The expected number of exchanges on the next connection. The last one had this many."""
         self._closed = False
+        self._counts = (meters or Meters()).counts
+        for metric in (metrics.CONNECTIONS_CLOSED, metrics.CONNECTIONS_FAILED):
+            self._counts[metric] += 0  # dashboards subtract, which needs the series
 
     @property
     def is_unused(self) -> bool:
@@ -100,6 +109,7 @@ class ServicePool:
     def connection_closed(self, connection: ServiceConnection) -> None:
         if connection in self._connections:
             self._connections.remove(connection)
+            self._counts[metrics.CONNECTIONS_CLOSED] += 1
             self._wake_next()
 
     # ------------------------------------------------------------ small parts
@@ -117,6 +127,7 @@ class ServicePool:
             connection = await connect(self.peer, self._options, self, self._security)
         except ServiceUnreachable as error:
             self._opening_count -= 1
+            self._counts[metrics.CONNECTIONS_FAILED] += 1
             self._fail_line(error)
             raise
         except BaseException:
@@ -129,6 +140,7 @@ class ServicePool:
             return
         self._capacity = max(1, connection.capacity)
         self._connections.append(connection)
+        self._counts[metrics.CONNECTIONS_OPENED] += 1
         # If it holds fewer than was thought, those in line need more of them.
         self._wake_next()
 

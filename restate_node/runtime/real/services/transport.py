@@ -19,10 +19,12 @@ import asyncio
 import re
 import ssl
 from collections.abc import Callable, Sequence
+from time import monotonic
 from typing import Final
 
 import structlog
 
+from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.services.function_clients import LambdaOptions
 from restate_node.runtime.real.services.functions import LambdaTransport
@@ -46,6 +48,8 @@ from restate_node.runtime.services import (
     ServiceTransport,
     ServiceUnreachable,
 )
+from restate_node.runtime.summary import Summary
+from restate_node.types import metrics
 from restate_node.types.function_arns import is_arn
 from restate_node.types.options import NodeOptions
 
@@ -94,7 +98,9 @@ def _window(wanted_bytes: int) -> int:
     return min(max(wanted_bytes, WINDOW_BYTES_MIN), WINDOW_BYTES_MAX)
 
 
-def open_services(options: NodeOptions, clock: Clock) -> ServiceTransport:
+def open_services(
+    options: NodeOptions, clock: Clock, meters: Meters | None = None
+) -> ServiceTransport:
     """As a node is configured. Raises IdentityKeyError."""
     invoker, signer = options.worker.invoker, request_signer(options, clock)
     over_http = transport_options(options)
@@ -116,7 +122,7 @@ def open_services(options: NodeOptions, clock: Clock) -> ServiceTransport:
         over_http.additional_headers,
         invoker.request_compression_threshold_bytes,
     )
-    return ServicesAndFunctions(RealServiceTransport(over_http, signer), functions)
+    return ServicesAndFunctions(RealServiceTransport(over_http, signer, meters=meters), functions)
 
 
 class ServicesAndFunctions:
@@ -155,6 +161,7 @@ class RealServiceTransport:
         options: ServiceTransportOptions | None = None,
         signer: RequestSigner | None = None,
         security: Callable[[], ssl.SSLContext] = ssl.create_default_context,
+        meters: Meters | None = None,
     ) -> None:
         self._options = options or ServiceTransportOptions()
         self._options.validate()
@@ -163,6 +170,11 @@ class RealServiceTransport:
         self._security: dict[HttpVersion, ssl.SSLContext] = {}
         self._pools: dict[EndpointAddress, ServicePool] = {}
         self._closed = False
+        self._meters = meters or Meters()
+        self._waits = self._meters.summaries[metrics.STREAM_WAIT]
+        self._durations = self._meters.summaries[metrics.STREAM_DURATION]
+        self._meters.samplers.append(self._sample)
+        self._meters.readers.append(self._read)
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
         """See the port."""
@@ -179,8 +191,12 @@ class RealServiceTransport:
         if pool.peer.proxy is not None and pool.peer.proxy.authorization:
             headers = (*headers, ("proxy-authorization", pool.peer.proxy.authorization))
         full = RequestHead(head.method, f"{uri.prefix}{head.path}{uri.query}", headers)
+        asked_s = monotonic()
         stream = await pool.stream(full)
-        return _RepeatedOnce(pool, full, stream, self._options.replay_bytes_max)
+        kept_bytes_max = self._options.replay_bytes_max
+        exchange = _RepeatedOnce(pool, full, stream, kept_bytes_max, self._durations)
+        self._waits.observe(exchange.opened_s - asked_s)
+        return exchange
 
     async def close(self) -> None:
         """See the port."""
@@ -200,6 +216,16 @@ class RealServiceTransport:
         pool = self._pools.get(address)
         return () if pool is None else pool.connections
 
+    def _sample(self) -> None:
+        utilization = self._meters.summaries[metrics.CONNECTION_UTILIZATION]
+        for pool in self._pools.values():
+            for connection in pool.connections:
+                utilization.observe(1 - connection.room / max(1, connection.capacity))
+
+    def _read(self) -> Readings:
+        yield metrics.STREAMS_OPENED, self._waits.read().events
+        yield metrics.STREAMS_CLOSED, self._durations.read().events
+
     def _add_pool(self, address: EndpointAddress) -> ServicePool:
         """Raises ServiceUnreachable for an address that is none."""
         if self._closed:
@@ -214,7 +240,7 @@ class RealServiceTransport:
             used = {where: pool for where, pool in self._pools.items() if not pool.is_unused}
             self._pools = used
         security = self._context(address.http_version) if peer.next_hop.secure else None
-        pool = self._pools[address] = ServicePool(peer, self._options, security)
+        pool = self._pools[address] = ServicePool(peer, self._options, security, self._meters)
         return pool
 
     def _context(self, version: HttpVersion) -> ssl.SSLContext:
@@ -229,10 +255,24 @@ class RealServiceTransport:
 class _RepeatedOnce:
     """An `Exchange` that begins again, once, on another connection if the first took nothing."""
 
-    __slots__ = ("_finished", "_head", "_kept", "_pool", "_repeating", "_stream")
+    __slots__ = (
+        "_durations",
+        "_finished",
+        "_head",
+        "_kept",
+        "_pool",
+        "_repeating",
+        "_stream",
+        "opened_s",
+    )
 
     def __init__(
-        self, pool: ServicePool, head: RequestHead, stream: ServiceStream, kept_bytes_max: int
+        self,
+        pool: ServicePool,
+        head: RequestHead,
+        stream: ServiceStream,
+        kept_bytes_max: int,
+        durations: Summary,
     ) -> None:
         self._pool = pool
         self._head = head
@@ -241,6 +281,8 @@ class _RepeatedOnce:
         """What was sent; None when it cannot or need not be sent again."""
         self._finished = False
         self._repeating: asyncio.Lock | None = None
+        self._durations: Summary | None = durations
+        self.opened_s = monotonic()
 
     def send(self, data: bytes) -> None:
         if self._kept is not None and not self._kept.add(data):
@@ -259,12 +301,17 @@ class _RepeatedOnce:
         self._stream.finish()
 
     def release(self) -> None:
-        self._kept = None
+        self._end()
         self._stream.release()
 
     def abort(self) -> None:
-        self._kept = None
+        self._end()
         self._stream.abort()
+
+    def _end(self) -> None:
+        if self._durations is not None:
+            self._durations.observe(monotonic() - self.opened_s)
+        self._kept = self._durations = None
 
     async def response(self) -> ResponseHead:
         while True:

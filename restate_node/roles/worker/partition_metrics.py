@@ -1,0 +1,143 @@
+"""Reads the metrics of a worker from its processors: positions, lags, snapshots and queues.
+
+A scrape reads no invocation. The index has the sizes of the queues, and one of its rows for each
+service and partition gives their age. Drives `protocol.lag`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+
+from restate_node.protocol.lag import Lag
+from restate_node.protocol.partition.invocation_groups import Group, Order, members
+from restate_node.protocol.partition.invocation_table import Stage
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.processor import PartitionProcessor, ProcessorLife
+from restate_node.runtime.meters import Readings
+from restate_node.runtime.ports import StoreError
+from restate_node.types import metrics
+from restate_node.types.ids import PartitionId
+from restate_node.types.metric import QUANTILES, Metric
+from restate_node.types.processor_messages import ReplayStatus
+
+
+class PartitionMetrics:
+    """A sampler and a reader of `Meters`."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        processors: Callable[[], Mapping[PartitionId, PartitionProcessor]],
+    ) -> None:
+        self._context = context
+        self._meters = context.services.meters
+        self._processors = processors
+        self._lags: dict[tuple[Metric, PartitionId], Lag] = {}
+
+    def sample(self) -> None:
+        """Note how far each replica is behind its log, and each snapshot behind its replica."""
+        former, self._lags = self._lags, {}
+        now_s = self._context.clock.monotonic()
+        for number, processor in self._processors().items():
+            for metric, position, target in _positions(processor.life):
+                lag = self._lags[metric, number] = former.get((metric, number)) or Lag()
+                lag.note(position, target, now_s)
+
+    def read(self) -> Readings:
+        """Read all within one turn of the loop."""
+        processors = self._processors()
+        lives = {n: life for n, one in processors.items() if (life := one.life) is not None}
+        leaders = [life for life in lives.values() if life.duty.leadership.is_leader]
+        statuses = [life.replay.status for life in lives.values()]
+        yield metrics.OPEN_STORES, len(lives)
+        yield metrics.ACTIVE_PARTITIONS, statuses.count(ReplayStatus.ACTIVE)
+        yield metrics.LED_PARTITIONS, len(leaders)
+        yield from self._progress(lives, len(processors))
+        yield from self._slots(leaders)
+        yield from self._queues(leaders)
+
+    def _progress(self, lives: Mapping[PartitionId, ProcessorLife], replicas: int) -> Readings:
+        clock, lags, ages = self._context.clock, list[float](), list[float]()
+        for number, life in lives.items():
+            yield (metrics.APPLIED_LSN, number), life.store.applied
+            if (tail := life.replay.known_tail) is not None:
+                lags.append(max(0, tail - 1 - life.store.applied))
+                yield (metrics.LAG_RECORDS, "", number), lags[-1]
+            if life.snapshots is not None and (newest := life.snapshots.newest) is not None:
+                ages.append(max(0, clock.unix_ms() - newest.created_at_ms) / 1000)
+        yield metrics.LAG_UNKNOWN, replicas - len(lags)
+        yield from _quantiles(metrics.LAG_RECORDS, lags)
+        yield from _quantiles(metrics.SNAPSHOT_AGE, ages)
+        self.sample()
+        yield from ((series, lag.seconds(clock.monotonic())) for series, lag in self._lags.items())
+
+    def _slots(self, leaders: Sequence[ProcessorLife]) -> Readings:
+        limit = self._context.services.options.concurrent_invocations_limit
+        in_use = sum(len(life.duty.work.invoker.begun()) for life in leaders)
+        yield metrics.SLOTS, limit * len(leaders)
+        yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - in_use
+
+    def _queues(self, leaders: Sequence[ProcessorLife]) -> Readings:
+        """Only leaders count, so the sum over all nodes is that of the cluster."""
+        label, now_ms = self._meters.service, self._context.clock.unix_ms()
+        registered = self._context.services.schema.value.service_names()
+        oldest_ms = dict.fromkeys(map(label, registered), now_ms)
+        lengths, paused = Counter[str](), Counter[str]()
+        for life in leaders:
+            for name, length, since_ms in (*_inboxed(life.store), *_without_slot(life)):
+                service = label(name)
+                lengths[service] += length
+                oldest_ms[service] = min(since_ms, oldest_ms.get(service, now_ms))
+            for name, groups in _groups(life.store, Stage.PAUSED).items():
+                paused[label(name)] += sum(group.size for group in groups)
+        for service in sorted({*oldest_ms, *paused}):
+            yield (metrics.QUEUE_LENGTH, service), lengths[service]
+            yield (metrics.QUEUE_AGE, service), (now_ms - oldest_ms.get(service, now_ms)) / 1000
+            yield (metrics.INVOCATIONS_PAUSED, service), paused[service]
+
+
+def _positions(life: ProcessorLife | None) -> Iterator[tuple[Metric, int, int]]:
+    """Each lag of a replica, with its position and its target."""
+    if life is None or (tail := life.replay.known_tail) is None:
+        yield metrics.LAG_SECONDS, -1, 0  # behind, until it runs and knows the tail
+        return
+    yield metrics.LAG_SECONDS, life.store.applied, tail - 1
+    if life.snapshots is not None:
+        newest = life.snapshots.newest
+        saved = 0 if newest is None else newest.min_applied_lsn
+        yield metrics.SNAPSHOT_LAG, saved, life.store.applied
+
+
+def _quantiles(metric: Metric, values: Sequence[float]) -> Readings:
+    ordered = sorted(values) or [math.nan]
+    for quantile in QUANTILES:
+        yield (metric, str(quantile)), ordered[math.ceil(quantile * len(ordered)) - 1]
+
+
+def _groups(store: PartitionStore, stage: Stage) -> Mapping[str, list[Group]]:
+    by_service = defaultdict[str, list[Group]](list)
+    for traits, group in store.index.stored_groups.items():
+        if traits.stage is stage and group.size:
+            by_service[traits.service].append(group)
+    return by_service
+
+
+def _inboxed(store: PartitionStore) -> Iterator[tuple[str, int, int]]:
+    """For each service, how many invocations wait in the tables, and since when."""
+    by_last_change = Order(newest_first=False, by_creation=False)
+    with suppress(StoreError):  # the processor reports it
+        for service, groups in _groups(store, Stage.INBOXED).items():
+            if first := next(members(store.summaries, groups, by_last_change), None):
+                yield service, sum(group.size for group in groups), first.at_ms
+
+
+def _without_slot(life: ProcessorLife) -> Iterator[tuple[str, int, int]]:
+    """For each service, how many invocations wait in the invoker, and since when."""
+    times_ms = defaultdict[str, list[int]](list)
+    for service, since_ms in life.duty.work.invoker.queued():
+        times_ms[service].append(since_ms)
+    return ((service, len(times), min(times)) for service, times in times_ms.items())
