@@ -123,6 +123,10 @@ class Share:
             return True
         return False
 
+    def reuse(self, payload_bytes: int) -> None:
+        """So much of the payload has left the memory. The share keeps the room for what follows."""
+        self.payload_bytes = max(0, self.payload_bytes - payload_bytes)
+
     def clear(self) -> None:
         """The payload has left the memory, or will in a moment."""
         self.payload_bytes = 0

@@ -7,7 +7,10 @@ from enum import Enum
 from random import Random
 from typing import Final
 
+from restate_node.protocol.partition import value_table
 from restate_node.runtime.simulated.services import SimServiceOptions
+from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.wire import service_pieces
 
 
 class Kind(Enum):
@@ -41,6 +44,18 @@ class Load:
     meddling_probability: float = 0.0
     """That a node's operator cancels, kills, pauses, resumes or purges some invocation, at each
     turn of a client."""
+    has_large_values: bool = False
+    """Nearly all values of handlers count as large, and are deleted soon without holders."""
+
+    def substitutions(self) -> list[Substitution]:
+        """Constants of the product, for the time of a run."""
+        if not self.has_large_values:
+            return []
+        return [
+            Substitution(service_pieces, "INLINE_BYTES_MAX", lambda _: 2),
+            Substitution(service_pieces, "PIECE_BYTES", lambda _: 48),
+            Substitution(value_table, "KEPT_MS", lambda _: 1500),
+        ]
 
 
 LOAD_PROBABILITY: Final = 0.6
@@ -61,6 +76,7 @@ def choose_load(rng: Random) -> Load | None:
         versions=(rng.choice((5, 6, 7, 7)), rng.choice((5, 6, 7, 7))),
         is_lazy=rng.random() < 0.4,
         meddling_probability=rng.choice((0.0, 0.0, 0.1, 0.4)),
+        has_large_values=rng.random() < 0.3,
     )
 
 

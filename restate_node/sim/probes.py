@@ -6,6 +6,7 @@ callback identifies the process.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from copy import copy
 from functools import wraps
@@ -24,6 +25,7 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.value_table import VALUE, read_value
 from restate_node.protocol.raft.core import RaftCore
 from restate_node.protocol.raft.ready import Ready
 from restate_node.roles.worker import replay
@@ -47,6 +49,7 @@ from restate_node.sim.recorder import Recorder
 from restate_node.sim.state_hash import StateHash, state_hash
 from restate_node.sim.workloads.state_writes import ID, SERVICE
 from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.large_values import Reference, reference_in
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition
 from restate_node.types.raft import Entry, RaftRole
@@ -219,8 +222,18 @@ def _watch_states(recorder: Recorder, inner: Commit) -> Commit:
         hashes[store] = after
         if next(commits) % COMMITS_PER_COMPARISON == 0:
             assert str(after) == state_hash(store), "the store has other rows than were written"
+            _check_holders(store)
         digest = str(after)[:12]
         seen = StateSeen(recorder.now(), _who(), store.partition, store.applied, digest)
         recorder.add(seen)
 
     return commit
+
+
+def _check_holders(store: PartitionStore) -> None:
+    """Each large value counts the rows that refer to it, whatever their kind."""
+    found = Counter(reference_in(row) for _, row in tables.all_rows(store))
+    del found[None]
+    values = [Reference(key[tables.KIND_BYTES :]) for key, _ in tables.rows_of(store, VALUE)]
+    counted = {value: record.holders for value in values if (record := read_value(store, value))}
+    assert found == Counter(counted), "large values have other holders than they count"

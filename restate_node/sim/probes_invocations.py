@@ -19,6 +19,7 @@ from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.partition.queue_table import STATE_PATCH
 from restate_node.protocol.partition.tables import Mutation, owner_in
 from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.value_table import whole
 from restate_node.roles.worker import replay
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.substitution import Substitution
@@ -32,7 +33,7 @@ from restate_node.sim.probes import Apply
 from restate_node.sim.recorder import Recorder
 from restate_node.sim.workloads.handlers import outcome_text
 from restate_node.types.ids import PartitionId
-from restate_node.types.invocations import RAW_ID_BYTES, Failure, RawInvocationId, id_text
+from restate_node.types.invocations import RAW_ID_BYTES, Failure, RawInvocationId, Success, id_text
 from restate_node.types.journal import is_command
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition
@@ -90,11 +91,11 @@ class JournalProbe:
             inner(transaction, rows)
             if self._where is not None:
                 for row in rows:
-                    self._tell(row, *self._where)
+                    self._tell(transaction, row, *self._where)
 
         return put
 
-    def _tell(self, row: Mutation, partition: PartitionId, lsn: Lsn) -> None:
+    def _tell(self, rows: Transaction, row: Mutation, partition: PartitionId, lsn: Lsn) -> None:
         kind = row.key[:_KIND_BYTES]
         if kind == STATE_PATCH and row.value is None:
             # It leaves its queue, and what follows is its doing.
@@ -103,7 +104,7 @@ class JournalProbe:
             return
         where = (self._recorder.now(), repr(current_incarnation.get()), partition, lsn)
         if kind == INVOCATION:
-            self._tell_stage(row, where)
+            self._tell_stage(rows, row, where)
         elif kind == tables.STATE:
             owner, _ = owner_in(row.key)
             if self._writer:
@@ -112,7 +113,7 @@ class JournalProbe:
         else:
             self._tell_entry(row, where)
 
-    def _tell_stage(self, row: Mutation, where: Where) -> None:
+    def _tell_stage(self, rows: Transaction, row: Mutation, where: Where) -> None:
         """Once for each change."""
         invocation = RawInvocationId(row.key[_KIND_BYTES:])
         name, place = id_text(invocation), (where[1], id_text(invocation))
@@ -127,6 +128,8 @@ class JournalProbe:
         self._stages[place] = stage
         outcome = record.outcome if record.stage is Stage.COMPLETED else None
         text, caller = "", record.caller
+        if isinstance(outcome, Success):
+            outcome = Success(whole(rows, outcome.value))
         if outcome is not None:
             text = outcome_text(outcome)
         waits = "" if caller is None or caller.completion is None else id_text(caller.invocation)

@@ -168,6 +168,7 @@ class SimulatedRun:
     def substitutions(self) -> list[Substitution]:
         """What has to be in place for this run."""
         pace = self.scenario.pace.substitutions()
+        pace += self.stage.load.substitutions() if self.stage.load else []
         journals = JournalProbe(self.recorder).substitutions() if self.stage.load else []
         return [*probes(self.recorder), *journals, *self.ambush.substitutions(), *pace]
 

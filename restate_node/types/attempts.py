@@ -9,7 +9,7 @@ A failed attempt is not a failed invocation (`types.invocations.Failure`).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
@@ -76,13 +76,6 @@ class ServiceFrame(NamedTuple):
     payload: bytes
 
 
-class LargeArgument(NamedTuple):
-    """An argument that is stored in pieces. They are read while they are sent."""
-
-    size_bytes: int
-    pieces: Iterator[bytes]
-
-
 @dataclass(frozen=True, slots=True)
 class SessionBegin:
     """The start of an attempt.
@@ -108,8 +101,6 @@ class SessionBegin:
     """If False, the server sends everything it knows, then the SDK answers. Nothing can be sent
     after that.
     """
-    argument: LargeArgument | None = None
-    """Continues the Input command, if the argument is missing there."""
     scope: str | None = None
     limit_key: str | None = None
 

@@ -22,8 +22,8 @@ class Format(IntEnum):
     SECOND = 2
     """State patches wait in inboxes (`wal.PatchStateInTurn`). Frames and records may be larger than
     32 MiB, up to `types.records.RECORD_BYTES_MAX`. `AttachInvocation.random_seed`. Large results
-    lie beside the rows of their invocations (`protocol.partition.large_results`), and arguments of
-    clients above 1 MiB come in pieces (`protocol.partition.argument_table`).
+    lie beside the rows of their invocations (`protocol.partition.large_results`), and values
+    above 1 MiB come in pieces (`types.large_values`).
     Calls have scopes and limit keys (`types.scopes`).
     Schedules (`types.schedules`).
     """

@@ -2,6 +2,7 @@
 
     SubmitInvocation    run this invocation; answered when it is in the log, or with its outcome
     SubmitPiece         keep a piece of its argument, which is large
+    ReadPiece           return a piece of its result, which is large
     AttachInvocation    return the outcome of an invocation, at once or when it has ended
     NotifyInvocation    send it a signal: complete an awakeable, or cancel it
     ControlInvocation   kill, pause, resume, purge, restart
@@ -21,6 +22,7 @@ import msgspec
 from restate_node.types.ids import PartitionId
 from restate_node.types.invocations import Invocation, Outcome, RawInvocationId
 from restate_node.types.journal import Entry
+from restate_node.types.large_values import LargeValue, Piece, Reference
 from restate_node.types.targets import Target
 
 
@@ -41,14 +43,26 @@ class SubmitInvocation(_Message, frozen=True):
 
 
 class SubmitPiece(_Message, frozen=True):
-    """Keep the next piece of a large argument. The invocation with this id and random seed follows.
-    The answer is `Proposed`. Since format 2 (`protocol.cluster_format`).
+    """Keep the next piece of a large argument. The invocation with this id follows. The answer is
+    `Proposed`. Since format 2 (`protocol.cluster_format`).
     """
 
     partition: PartitionId
     invocation: RawInvocationId
-    random_seed: int
+    piece: Piece
+
+
+class ReadPiece(_Message, frozen=True):
+    """Return a piece of a large result. Since format 2."""
+
+    partition: PartitionId
+    reference: Reference
     number: int
+
+
+class PieceRead(_Message, frozen=True):
+    """The answer to ReadPiece."""
+
     content: bytes
 
 
@@ -61,6 +75,8 @@ class Submitted(_Message, frozen=True):
     outcome: Outcome | None = None
     expires_at_ms: int | None = None
     """When the outcome will be deleted."""
+    large: LargeValue | None = None
+    """Present if the result in `outcome` is a reference. Since format 2."""
 
 
 class AttachInvocation(_Message, frozen=True):
@@ -101,6 +117,8 @@ class Attached(_Message, frozen=True):
     """For an invocation that has not ended: whether its handler has started."""
     large_outcome_bytes: int = 0
     """The size of an outcome that is missing because it exceeds the limit of the request."""
+    large: LargeValue | None = None
+    """As in `Submitted`."""
 
 
 class NotifyInvocation(_Message, frozen=True):

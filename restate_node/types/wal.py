@@ -29,6 +29,7 @@ from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId,
 from restate_node.types.invocation_messages import Control
 from restate_node.types.invocations import Failure, Invocation, Outcome, RawInvocationId, Retention
 from restate_node.types.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.large_values import Piece
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import KeyRange
 from restate_node.types.schedules import Change, Moment
@@ -119,15 +120,21 @@ class Invoke(Whole, frozen=True, tag="invoke"):
     invocation: Invocation
 
 
-class ArgumentPiece(Whole, frozen=True, tag="argument-piece"):
-    """A part of the argument of an invocation that follows. Pieces come in order, and `number`
-    begins with 0. Since format 2 (`protocol.cluster_format`).
-    """
+class SendingRun(msgspec.Struct, frozen=True, array_like=True, tag="run"):
+    """The run whose handler sends a large value."""
 
     invocation: RawInvocationId
-    random_seed: int
-    number: int
-    content: bytes
+    run: int
+
+
+class KeepPiece(Whole, frozen=True, tag="piece"):
+    """Keep a piece of a large value. Pieces come in order, and then a record that refers to them:
+    the report of a run, the message of a partition with this number, or the call of a client
+    (None). Since format 2 (`protocol.cluster_format`).
+    """
+
+    piece: Piece
+    sender: SendingRun | PartitionProducer | None = None
 
 
 class Callee(msgspec.Struct, frozen=True, array_like=True):
@@ -299,7 +306,7 @@ Command: TypeAlias = (
     | PatchStateInTurn
     | UpdateDurability
     | Invoke
-    | ArgumentPiece
+    | KeepPiece
     | AttemptProgress
     | Notify
     | Respond

@@ -11,7 +11,6 @@ from restate_node.wire.service_commands import (
     command_name,
     completions,
     input,
-    input_head,
     meaning,
 )
 from restate_node.wire.service_notifications import (
@@ -31,7 +30,6 @@ __all__ = [
     "completions",
     "id_completion",
     "input",
-    "input_head",
     "invocation_id",
     "keys_completion",
     "meaning",

@@ -109,6 +109,7 @@ METHODS: tuple[Method, ...] = (
     _row(93, invocations.ControlInvocation, invocations.Controlled, Swimlane.INGRESS),
     _row(94, invocations.ReadRows, invocations.Rows, Swimlane.READ),
     _row(95, invocations.SubmitPiece, processors.Proposed, Swimlane.INGRESS),
+    _row(96, invocations.ReadPiece, invocations.PieceRead, Swimlane.READ),
     _row(110, schedules.SubmitScheduleChange, schedules.ScheduleChanged, Swimlane.INGRESS),
     _row(111, schedules.ReadSchedules, schedules.ScheduleRecords, Swimlane.READ),
 )

@@ -41,7 +41,6 @@ from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_values import (
     filled,
-    head_of_value,
     hollow,
     parse,
     read_failure,
@@ -50,6 +49,7 @@ from restate_node.wire.service_values import (
     tag_of,
     utf8,
     whole_fields,
+    with_value,
 )
 
 _VALUE_OF_INPUT = tag_of(pb.InputCommandMessage.VALUE_FIELD_NUMBER)
@@ -93,16 +93,10 @@ def completions(entry: Entry) -> tuple[int, ...]:
 
 def input(argument: bytes, headers: tuple[Header, ...]) -> Entry:
     """The first entry of a journal."""
-    payload = b"".join((input_head(len(argument), headers), argument))
-    return Entry(MessageType.INPUT_COMMAND, payload)
-
-
-def input_head(argument_bytes: int, headers: tuple[Header, ...]) -> bytes:
-    """The payload of that entry, up to an argument of this size."""
     message = pb.InputCommandMessage()
     for header in headers:
         message.headers.add(key=header.name, value=header.value)
-    return head_of_value(message, _VALUE_OF_INPUT, argument_bytes)
+    return Entry(MessageType.INPUT_COMMAND, with_value(message, _VALUE_OF_INPUT, argument))
 
 
 def argument(entry: Entry) -> tuple[bytes, tuple[Header, ...]]:

@@ -90,9 +90,9 @@ def start_frame(begin: SessionBegin) -> bytes:
     return b"".join((encode_head(MessageType.START, sum(map(len, parts))), *parts))
 
 
-def entry_head(entry: Entry, more_bytes: int = 0) -> bytes:
-    """The header of an entry's frame. The payload follows as it is, and then so many more bytes."""
-    return encode_head(entry.kind, len(entry.payload) + more_bytes)
+def entry_head(entry: Entry) -> bytes:
+    """The header of an entry's frame. The payload follows as it is."""
+    return encode_head(entry.kind, len(entry.payload))
 
 
 def command_ack_frame(command_index: int) -> bytes:

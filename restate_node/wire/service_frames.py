@@ -24,6 +24,11 @@ def encode_head(kind: int, payload_bytes: int, flags: int = 0) -> bytes:
     return _HEADER.pack(kind, flags, payload_bytes)
 
 
+def decode_head(stream: bytes | bytearray, position: int) -> tuple[int, int, int]:
+    """Type, flags and length of the frame that begins there."""
+    return _HEADER.unpack_from(stream, position)
+
+
 def encode_frame(kind: int, payload: bytes, flags: int = 0) -> bytes:
     """Header and payload."""
     return _HEADER.pack(kind, flags, len(payload)) + payload

@@ -6,8 +6,8 @@ appended to the rest of their message, as protobuf allows for every field.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TypeVar
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -41,14 +41,9 @@ def tag_of(field: int) -> bytes:
 
 def with_value(message: Message, tag: bytes, content: bytes) -> bytes:
     """The message, and a last field of type Value."""
-    return b"".join((head_of_value(message, tag, len(content)), content))
-
-
-def head_of_value(message: Message, tag: bytes, content_bytes: int) -> bytes:
-    """The same up to the content, which has this size."""
-    head = VALUE + varint(content_bytes) if content_bytes else b""
-    size = varint(len(head) + content_bytes)
-    return b"".join((message.SerializeToString(), tag, size, head))
+    head = VALUE + varint(len(content)) if content else b""
+    size = varint(len(head) + len(content))
+    return b"".join((message.SerializeToString(), tag, size, head, content))
 
 
 def hollow(payload: bytes, tag: bytes, inner: bytes = VALUE) -> tuple[bytes, memoryview | None]:
@@ -89,6 +84,30 @@ def _large_field(payload: bytes, tag: bytes, inner: bytes) -> tuple[int, int, in
         if position >= len(payload):
             return found if position == len(payload) else None
     return None
+
+
+class SizedField(NamedTuple):
+    """A field of bytes, a text or a message: where it begins, where its content does, its end."""
+
+    number: int
+    start: int
+    content: int
+    end: int
+
+
+def sized_fields(beginning: bytes, position: int = 0) -> Iterator[SizedField]:
+    """Such fields in the beginning of a message, up to the first of a type that the protocol does
+    not use. The last may be incomplete.
+    """
+    while position < len(beginning):
+        start = position
+        key, position = _read_varint(beginning, position)
+        size, position = _read_varint(beginning, position)
+        if position > len(beginning) or key & 7 not in (_VARINT, _LENGTH_DELIMITED):
+            return
+        if key & 7 == _LENGTH_DELIMITED:
+            yield SizedField(key >> 3, start, position, position + size)
+            position += size
 
 
 def whole_fields(beginning: bytes) -> bytes:

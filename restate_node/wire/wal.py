@@ -26,7 +26,6 @@ from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.wal import (
     PRODUCER_ID_BYTES,
     AdvanceSchedule,
-    ArgumentPiece,
     AttemptProgress,
     ChangeSchedule,
     Command,
@@ -34,6 +33,7 @@ from restate_node.types.wal import (
     Envelope,
     IngressProducer,
     Invoke,
+    KeepPiece,
     PartitionProducer,
     PatchStateInTurn,
     SelfProposal,
@@ -92,7 +92,7 @@ def _is_new(command: Command) -> bool:
         return command.invocation.pieces > 0 or command.invocation.target.scope is not None
     if isinstance(command, AttemptProgress):
         return any(entry.is_scoped for entry in command.entries)
-    return isinstance(command, PatchStateInTurn | ArgumentPiece | ChangeSchedule | AdvanceSchedule)
+    return isinstance(command, PatchStateInTurn | KeepPiece | ChangeSchedule | AdvanceSchedule)
 
 
 def _around(value: bytes, hollow: Envelope) -> tuple[bytes, ...]:

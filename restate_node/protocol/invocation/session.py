@@ -49,7 +49,7 @@ class SessionOptions:
     message_bytes_max: int = 32 << 20
     """Larger messages of an SDK end the attempt."""
     chunk_bytes: int = 64 << 10
-    """The opening is cut into pieces of about this size; larger entries are pieces of their own."""
+    """The opening comes in chunks of whole frames up to this size, or of one larger frame."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +109,8 @@ class ServiceCodec(StepCodec, Protocol):
 
     def start_frame(self, begin: SessionBegin) -> bytes: ...
 
-    def entry_head(self, entry: Entry, more_bytes: int = 0) -> bytes:
-        """All of an entry's frame but its payload, which has so many more bytes than the entry."""
+    def entry_head(self, entry: Entry) -> bytes:
+        """All of an entry's frame but its payload."""
         ...
 
     def command_ack_frame(self, command_index: int) -> bytes: ...
@@ -180,7 +180,7 @@ class Session:
         self._phase = _Phase.OPEN if self._begin.is_bidirectional else _Phase.LISTENING
         pieces = self._opening_pieces(self._begin)
         # May be large, and an attempt long.
-        self._begin = replace(self._begin, journal=(), state=(), argument=None)
+        self._begin = replace(self._begin, journal=(), state=())
         return _chunks(pieces, self._options.chunk_bytes)
 
     def receive(self, data: bytes) -> list[SessionEvent]:
@@ -238,13 +238,8 @@ class Session:
 
     def _opening_pieces(self, begin: SessionBegin) -> Iterator[bytes]:
         yield self._codec.start_frame(begin)
-        argument = begin.argument
         for entry in begin.journal:
-            yield self._codec.entry_head(entry, 0 if argument is None else argument.size_bytes)
-            yield entry.payload
-            if argument is not None:
-                yield from argument.pieces
-                argument = None
+            yield self._codec.entry_head(entry) + entry.payload
 
     def _take(self, frame: ServiceFrame, batch: _Batch) -> None:
         kind, _, payload = frame

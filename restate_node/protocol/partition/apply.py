@@ -20,7 +20,6 @@ from restate_node.protocol.dedup import is_new, number_of, producer_of
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands import notifications, operate, schedules
 from restate_node.protocol.partition.commands.announce_leader import announce_leader
-from restate_node.protocol.partition.commands.arguments import keep_piece
 from restate_node.protocol.partition.commands.invoke import invoke
 from restate_node.protocol.partition.commands.patch_state import (
     patch_state,
@@ -28,6 +27,7 @@ from restate_node.protocol.partition.commands.patch_state import (
 )
 from restate_node.protocol.partition.commands.progress import progress
 from restate_node.protocol.partition.commands.update_durability import update_durability
+from restate_node.protocol.partition.commands.values import keep_piece, release_sent
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.machine import JournalCodec, Machine
 from restate_node.protocol.partition.transaction import Transaction
@@ -53,6 +53,7 @@ def apply(
     _perform(machine, envelope.partition_key, envelope.command)
     while machine.messages:
         _perform(machine, *machine.messages.popleft())
+    release_sent(machine, envelope.dedup)
     return machine.effects
 
 
@@ -68,7 +69,7 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
     match command:
         case wal.Invoke():
             invoke(machine, command)
-        case wal.ArgumentPiece():
+        case wal.KeepPiece():
             keep_piece(machine, command)
         case wal.AttemptProgress():
             progress(machine, command)

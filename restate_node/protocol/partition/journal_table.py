@@ -9,21 +9,12 @@ from typing import Final, assert_never
 
 import msgspec
 
-from restate_node.protocol.partition.argument_table import (
-    STORED_IN_PIECES,
-    argument_bytes,
-    argument_of,
-    head_of,
-    without_argument,
-)
 from restate_node.protocol.partition.tables import CorruptTable, Mutation, TableReader, rows_of
-from restate_node.types.attempts import LargeArgument
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, id_text
 from restate_node.types.journal import (
     CompletionId,
     Entry,
-    MessageType,
     NotificationId,
     SignalIndex,
     SignalName,
@@ -36,7 +27,6 @@ POINT_READS_MAX: Final = 4
 
 _INDEX: Final = struct.Struct(">I")
 _HEAD: Final = struct.Struct(">HQ")
-_IN_PIECES: Final = STORED_IN_PIECES.to_bytes(2, "big")
 _COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
 
 
@@ -71,9 +61,7 @@ def write_entry(invocation: RawInvocationId, index: int, entry: Entry, at_ms: in
 def read_entry(tables: TableReader, invocation: RawInvocationId, index: int) -> Entry | None:
     """One entry; None when the journal is shorter, or forgotten."""
     raw = tables.get(_entry_key(invocation, index))
-    if raw is None:
-        return None
-    return complete_entry(tables, invocation, _row(invocation, index, raw)).entry
+    return None if raw is None else _row(invocation, index, raw).entry
 
 
 def peek_entry(
@@ -81,21 +69,17 @@ def peek_entry(
 ) -> bytes:
     """How the payload of an entry begins; empty when there is none."""
     raw = tables.get(_entry_key(invocation, index)) or b""
-    payload = raw[_HEAD.size : _HEAD.size + bytes_max]
-    return head_of(payload) if raw.startswith(_IN_PIECES) else payload
+    return raw[_HEAD.size : _HEAD.size + bytes_max]
 
 
 def journal_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[JournalRow]:
     """All entries, in order."""
     for key, value in rows_of(tables, ENTRY + invocation):
-        yield complete_entry(tables, invocation, decode_entry(key, value)[1])
+        yield decode_entry(key, value)[1]
 
 
-def read_journal(
-    tables: TableReader, invocation: RawInvocationId, length: int
-) -> tuple[list[Entry], LargeArgument | None]:
-    """All entries of a journal of that length. If the argument is stored in pieces, it is returned
-    beside the Input entry, which then ends before it. Most journals are short, and a scan costs as
+def read_journal(tables: TableReader, invocation: RawInvocationId, length: int) -> list[Entry]:
+    """All entries of a journal of that length. Most journals are short, and a scan costs as
     much as several rows that are read one by one.
     """
     rows: Iterable[tuple[bytes, bytes | None]]
@@ -104,13 +88,7 @@ def read_journal(
     else:
         keys = [_entry_key(invocation, index) for index in range(length)]
         rows = [(key, tables.get(key)) for key in keys]
-    entries = [decode_entry(key, value)[1].entry for key, value in rows if value is not None]
-    if not entries or entries[0].kind != STORED_IN_PIECES:
-        return entries, None
-    stored = entries[0].payload
-    entries[0] = Entry(MessageType.INPUT_COMMAND, head_of(stored))
-    pieces = argument_of(tables, invocation, stored)
-    return entries, LargeArgument(argument_bytes(invocation, stored), pieces)
+    return [decode_entry(key, value)[1].entry for key, value in rows if value is not None]
 
 
 def write_notification(
@@ -156,36 +134,19 @@ def decode_event(invocation: RawInvocationId, raw: bytes) -> EventRecord:
 
 def without_journal(tables: TableReader, invocation: RawInvocationId) -> list[Mutation]:
     """Forget entries, notifications and events."""
-    gone: list[Mutation] = []
-    for kind in (ENTRY, NOTIFICATION, EVENT):
-        for key, value in rows_of(tables, kind + invocation):
-            gone.append(Mutation(key, None))
-            if kind == ENTRY and value.startswith(_IN_PIECES):
-                gone += without_argument(invocation, value[_HEAD.size :])
-    return gone
+    prefixes = (kind + invocation for kind in (ENTRY, NOTIFICATION, EVENT))
+    return [Mutation(key, None) for prefix in prefixes for key, _ in rows_of(tables, prefix)]
 
 
 def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:
-    """A row as it was scanned; `complete_entry` adds an argument in pieces. Raises CorruptTable."""
+    """A row as it was scanned. Raises CorruptTable."""
     invocation, index = place_of_entry(key)
     return invocation, _row(invocation, index, value)
 
 
-def payload_bytes(key: bytes, value: bytes) -> int:
-    """The size of the payload of an entry, with an argument in pieces. Raises CorruptTable."""
-    payload = value[_HEAD.size :]
-    if not value.startswith(_IN_PIECES):
-        return len(payload)
-    return len(head_of(payload)) + argument_bytes(place_of_entry(key)[0], payload)
-
-
-def complete_entry(tables: TableReader, invocation: RawInvocationId, row: JournalRow) -> JournalRow:
-    """The same row with all of its entry. Raises CorruptTable."""
-    if row.entry.kind != STORED_IN_PIECES:
-        return row
-    stored = row.entry.payload
-    payload = b"".join((head_of(stored), *argument_of(tables, invocation, stored)))
-    return JournalRow(row.index, Entry(MessageType.INPUT_COMMAND, payload), row.at_ms)
+def time_and_size(key: bytes, value: bytes) -> tuple[int, int]:
+    """When an entry was added, and the size of its stored payload. Raises CorruptTable."""
+    return decode_entry(key, value[: _HEAD.size])[1].at_ms, len(value) - _HEAD.size
 
 
 def place_of_entry(key: bytes) -> tuple[RawInvocationId, int]:

@@ -21,6 +21,7 @@ from restate_node.protocol.partition.outbox_table import OutboxMessage, write_me
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.protocol.partition.timer_table import Timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.value_table import count_holders
 from restate_node.types.invocations import Header, Outcome
 from restate_node.types.journal import (
     Entry,
@@ -57,10 +58,6 @@ class JournalCodec(Protocol):
 
     def input(self, argument: bytes, headers: tuple[Header, ...]) -> Entry: ...
 
-    def input_head(self, argument_bytes: int, headers: tuple[Header, ...]) -> bytes:
-        """The payload of an Input entry, up to an argument of this size."""
-        ...
-
     def argument(self, entry: Entry) -> tuple[bytes, tuple[Header, ...]]:
         """The content of an Input entry."""
         ...
@@ -77,7 +74,7 @@ class JournalCodec(Protocol):
 class Machine:
     """The context of one record."""
 
-    __slots__ = ("codec", "effects", "messages", "now_ms", "partition", "rows")
+    __slots__ = ("codec", "effects", "large_values", "messages", "now_ms", "partition", "rows")
 
     def __init__(
         self, partition: Partition, codec: JournalCodec, rows: Transaction, now_ms: int
@@ -88,10 +85,23 @@ class Machine:
         self.now_ms = now_ms
         self.effects: list[Effect] = []
         self.messages: deque[tuple[int, Command]] = deque()
+        self.large_values = tables.read_large_values(rows, partition.id)
+        """Most partitions have none, and need not count holders."""
 
     def put(self, *mutations: Mutation) -> None:
-        """Change rows."""
-        self.rows.put(mutations)
+        """Change rows, and count the holders of large values."""
+        if not self.large_values:
+            self.rows.put(mutations)
+            return
+        for mutation in mutations:
+            if (expiry := count_holders(self.rows, mutation, self.now_ms)) is not None:
+                self.set_timer(expiry)
+            self.rows.put([mutation])
+
+    def count_large_values(self, added: int) -> None:
+        """A large value was added (1) or deleted (-1)."""
+        self.large_values += added
+        self.put(tables.write_large_values(self.partition.id, self.large_values))
 
     def send(self, partition_key: int, command: Command) -> None:
         """Send a command to the partition that owns the key."""

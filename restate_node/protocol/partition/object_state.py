@@ -10,12 +10,14 @@ import hashlib
 import struct
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Final
 
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import PatchRejected, StatePatched
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
+from restate_node.protocol.partition.value_table import whole
 
 _INDEX: Final = struct.Struct(">Q")
 
@@ -25,7 +27,8 @@ def replace_state(
 ) -> None:
     """Write the new state, or reject it without a change."""
     present = list(tables.state_of(machine.rows, owner))
-    if expected is not None and (found := state_version(present)) != expected:
+    contents = (replace(entry, value=whole(machine.rows, entry.value)) for entry in present)
+    if expected is not None and (found := state_version(contents)) != expected:
         machine.effects.append(PatchRejected(owner.service, owner.key, expected, found))
         return
     gone = [entry.name for entry in present if entry.name not in new_state]
@@ -45,5 +48,6 @@ def state_version(entries: Iterable[StateEntry]) -> str:
     digest = hashlib.sha256()
     for index, entry in enumerate(entries):
         digest.update(_INDEX.pack(index))
-        digest.update(b"\x01" + entry.name.encode() + b"\x02" + entry.value + b"\x03")
+        for part in (b"\x01", entry.name.encode(), b"\x02", entry.value, b"\x03"):
+            digest.update(part)
     return urlsafe_b64encode(digest.digest()).rstrip(b"=").decode()

@@ -7,15 +7,16 @@
     fs | partition u64 | 7                 who leads                     LeaderRecord (msgpack)
     fs | partition u64 | 8                 durable point                 LSN u64 | unix ms u64
     fs | partition u64 | 9                 format of the rows, if not 1  u64
+    fs | partition u64 | 20                number of large values        u64
     fs | partition u64 | 0                 next number in an inbox       u64
     fs | partition u64 | 1                 next number of the outbox     u64
     st | owner | name                      an entry of user state, as its owner wrote it
 
     iv | invocation                        an invocation                 InvocationRecord
-    ru | invocation                        it runs on the leader         (nothing)
+    ru | invocation                        it runs on the leader         nothing, or a reference
     jn | invocation | index u32            an entry of its journal       type u16 | unix ms u64 | …
     jx | invocation | notification         where that notification is    index u32
-    ar | …   ap | …                        see `argument_table`
+    lv | …   lp | …   ls | …               see `value_table`
     je | invocation | number u32           an event beside the journal   EventRecord
     sk | …                                 see `scoped_keys`
     lk | owner                             who holds an object's key     invocation
@@ -79,6 +80,7 @@ _APPLIED_LSN: Final = 2
 _LEADER: Final = 7
 _DURABILITY: Final = 8
 _FORMAT: Final = 9
+_LARGE_VALUES: Final = 20
 _SELF, _PARTITION, _INGRESS = b"\x00", b"\x01", b"\x02"
 
 _U64: Final = struct.Struct(">Q")
@@ -247,6 +249,16 @@ def read_outbox_number(tables: TableReader, partition: PartitionId) -> int:
 def write_outbox_number(partition: PartitionId, number: int) -> Mutation:
     """Remember the next number."""
     return Mutation(_machine_key(partition, _OUTBOX_NUMBER), _U64.pack(number))
+
+
+def read_large_values(tables: TableReader, partition: PartitionId) -> int:
+    """How many large values the partition has."""
+    return _read_number(tables, partition, _LARGE_VALUES)
+
+
+def write_large_values(partition: PartitionId, count: int) -> Mutation:
+    """Remember their number."""
+    return Mutation(_machine_key(partition, _LARGE_VALUES), _U64.pack(count))
 
 
 def _read_number(tables: TableReader, partition: PartitionId, variable: int) -> int:

@@ -37,8 +37,8 @@ class TimerKind(IntEnum):
     FORGET = 2
     """A completed invocation is forgotten."""
     FORGET_JOURNAL = 3
-    FORGET_ARGUMENT = 4
-    """The pieces of an argument whose call did not come."""
+    FORGET_VALUE = 4
+    """A large value without holders is deleted; `invocation` is its reference."""
     SCHEDULE = 8
     """The next moment of a schedule, whose address stands for the invocation. Since format 2."""
 

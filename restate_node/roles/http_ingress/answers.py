@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -17,6 +17,7 @@ import msgspec
 
 from restate_node.types.invocation_messages import Attached, AttachStatus
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.large_values import LargeValue
 
 JSON: Final = b"application/json"
 STATUS_MIN: Final = 400
@@ -34,6 +35,16 @@ class IngressResponse:
     status: int
     body: bytes = b""
     headers: Headers = ()
+    large: tuple[RawInvocationId, LargeValue] | None = None
+    """The result of an invocation, which is sent piece by piece instead of `body`."""
+
+    @property
+    def body_bytes(self) -> int:
+        return len(self.body) if self.large is None else self.large[1].size_bytes
+
+    def with_result(self, invocation: RawInvocationId, large: LargeValue | None) -> IngressResponse:
+        """The same with a large result as its body, if there is one."""
+        return self if large is None else replace(self, body=b"", large=(invocation, large))
 
 
 class Refused(Exception):

@@ -78,6 +78,7 @@ from restate_node.types.invocations import (
     id_text,
 )
 from restate_node.types.journal import SignalIndex
+from restate_node.types.large_values import LargeValue
 from restate_node.types.schema import HandlerDefaults, OutputRules, ResolvedHandler, Schema
 from restate_node.types.scopes import NOT_UPGRADED, BadScope
 from restate_node.types.targets import ServiceType, TargetKind
@@ -147,12 +148,28 @@ class Ingress:
                 return
             self._metrics.answered(began_s, request.call, answer)
             headers = [*answer.headers, *_cors(request)]
-            headers.append((b"content-length", str(len(answer.body)).encode()))
+            headers.append((b"content-length", str(answer.body_bytes).encode()))
             await send({"type": "http.response.start", "status": answer.status, "headers": headers})
             try:
-                await _send_body(answer.body, send)
+                if answer.large is None:
+                    await _send_body(answer.body, send)
+                else:
+                    await self._send_result(*answer.large, send, memory)
+            except Unanswered as error:
+                logger.info("response incomplete", path=request.raw_path[:200], reason=str(error))
             except TimeoutError:
                 logger.info("response not read by the client", path=request.raw_path[:200])
+
+    async def _send_result(
+        self, invocation: RawInvocationId, result: LargeValue, send: Send, memory: Share
+    ) -> None:
+        """Send a large result while it is read. Raises TimeoutError, Unanswered."""
+        await memory.hold(PIECE_BYTES_MAX)
+        for number in range(result.pieces):
+            piece = await self._client.read_result(invocation, result, number)
+            more = number + 1 < result.pieces
+            async with asyncio.timeout(PIECE_TIMEOUT_S):
+                await send({"type": "http.response.body", "body": piece, "more_body": more})
 
     async def _answer(
         self, request: IngressRequest, receive: Receive, memory: Share
@@ -271,7 +288,7 @@ class Ingress:
     async def _call_and_wait(
         self, invocation: Invocation, output: OutputRules, receive: Receive, memory: Share
     ) -> IngressResponse:
-        told, kind = id_header(invocation.id), invocation.target.kind
+        called, told, kind = invocation.id, id_header(invocation.id), invocation.target.kind
         calling = _answered(self._client.call(invocation, memory), told)
         del invocation
         submitted = await self._until_stopped(while_connected(calling, receive), told)
@@ -281,7 +298,8 @@ class Ingress:
         headers: Headers = (told,)
         if not submitted.is_new and submitted.expires_at_ms is not None:
             headers = (told, expiry_header(submitted.expires_at_ms))
-        return _outcome_answer(submitted.outcome, output, headers)
+        answer = _outcome_answer(submitted.outcome, output, headers)
+        return answer.with_result(called, submitted.large)
 
     async def _until_stopped(
         self, request: Coroutine[Any, Any, Any], told: tuple[bytes, bytes]
@@ -337,7 +355,8 @@ class Ingress:
                 headers: Headers = (told,)
                 if attached.expires_at_ms is not None:
                     headers = (told, expiry_header(attached.expires_at_ms))
-                return _outcome_answer(attached.outcome, self._output_of(path, attached), headers)
+                answer = _outcome_answer(attached.outcome, self._output_of(path, attached), headers)
+                return answer.with_result(invocation, attached.large)
             case _:
                 assert_never(attached.status)
 

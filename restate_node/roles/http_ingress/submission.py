@@ -14,12 +14,11 @@ import asyncio
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
-from restate_node.protocol.partition.argument_table import PIECE_BYTES
 from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
@@ -27,6 +26,8 @@ from restate_node.types.invocation_messages import (
     Attached,
     AttachInvocation,
     NotifyInvocation,
+    PieceRead,
+    ReadPiece,
     SubmitInvocation,
     SubmitPiece,
     Submitted,
@@ -35,10 +36,18 @@ from restate_node.types.invocations import (
     Header,
     Invocation,
     RawInvocationId,
+    Success,
     partition_key_of_id,
     raw_id,
 )
 from restate_node.types.journal import Entry
+from restate_node.types.large_values import (
+    INLINE_BYTES_MAX,
+    PIECE_BYTES,
+    LargeValue,
+    Piece,
+    new_reference,
+)
 from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.types.processor_messages import Proposed
 from restate_node.types.records import RECORD_BYTES_MAX
@@ -50,6 +59,7 @@ OUTCOMES_PER_BODY: Final = 4
 """An outcome needs a quarter of the memory of other payloads: it goes from a store to a client."""
 _UUID_BITS: Final = 128
 _SEED_BITS: Final = 64
+_Answer = TypeVar("_Answer", Submitted, Attached)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,27 +132,45 @@ class InvocationClient:
     @property
     def piece_bytes(self) -> int:
         """Arguments above this size are sent in pieces. Format 1 does not know pieces."""
-        return PIECE_BYTES if self._cluster_format() >= Format.SECOND else RECORD_BYTES_MAX
+        return INLINE_BYTES_MAX if self._cluster_format() >= Format.SECOND else RECORD_BYTES_MAX
 
     async def send_argument(self, invocation: Invocation, rest: PieceReader) -> Invocation:
-        """Send the argument in pieces; the invocation has the first one. Returns the invocation to
+        """Send the argument in pieces; the invocation has its beginning. Returns the invocation to
         submit. Raises Unanswered, and what the reading of the rest raises.
         """
-        number, piece = 0, invocation.argument
-        invocation = replace(invocation, argument=b"")
-        while piece:
-            await self._send_piece(invocation, number, piece)
-            number += 1
-            piece = await rest.read(PIECE_BYTES)
-        return replace(invocation, pieces=number)
+        reference = new_reference(self._rng, self._clock.monotonic())
+        number, read = 0, invocation.argument
+        while read:
+            for start in range(0, len(read), PIECE_BYTES):
+                piece = Piece(reference, number, read[start : start + PIECE_BYTES])
+                await self._send_piece(invocation.id, piece)
+                number += 1
+            read = await rest.read(INLINE_BYTES_MAX)
+        return replace(invocation, argument=reference, pieces=number)
 
-    async def _send_piece(self, invocation: Invocation, number: int, piece: bytes) -> None:
-        of_argument = (invocation.id, invocation.random_seed, number, piece)
+    async def _send_piece(self, invocation: RawInvocationId, piece: Piece) -> None:
         await self._calls.call(
-            partition_key_of_id(invocation.id),
-            lambda partition: SubmitPiece(partition, *of_argument),
+            partition_key_of_id(invocation),
+            lambda partition: SubmitPiece(partition, invocation, piece),
             Proposed,
         )
+
+    async def read_result(
+        self, invocation: RawInvocationId, result: LargeValue, number: int
+    ) -> bytes:
+        """A piece of a large result. Raises Unanswered."""
+        read = await self._calls.call(
+            partition_key_of_id(invocation),
+            lambda partition: ReadPiece(partition, result.reference, number),
+            PieceRead,
+        )
+        return read.content
+
+    async def _whole(self, invocation: RawInvocationId, answer: _Answer) -> _Answer:
+        if (large := answer.large) is None:
+            return answer
+        pieces = [await self.read_result(invocation, large, n) for n in range(large.pieces)]
+        return replace(answer, outcome=Success(b"".join(pieces)), large=None)
 
     def no_room(self, invocation: Invocation) -> str | None:
         """Why its partition takes no new work; None if it does."""
@@ -154,6 +182,9 @@ class InvocationClient:
         The random seed tells the leader whether an existing invocation is this one, submitted
         before by a request whose answer was lost.
         """
+        return await self._whole(invocation.id, await self._submit(invocation, wait=wait))
+
+    async def _submit(self, invocation: Invocation, *, wait: bool) -> Submitted:
         return await self._calls.call(
             partition_key_of_id(invocation.id),
             lambda partition: SubmitInvocation(partition, invocation, wait),
@@ -162,26 +193,35 @@ class InvocationClient:
         )
 
     async def call(self, invocation: Invocation, memory: Share) -> Submitted:
-        """Submit an invocation and wait for its outcome. Raises Unanswered.
+        """Submit an invocation and wait for its outcome. The caller reads a result in pieces with
+        `read_result`. Raises Unanswered.
 
         Each round of a waiting submission sends the argument again. So a large argument is first
         submitted without waiting, and its memory is free afterwards if callers keep no reference to
         `invocation`.
         """
         if len(invocation.argument) <= SMALL_BYTES or self._cluster_format() < Format.SECOND:
-            return await self.submit(invocation, wait=True)
+            return await self._submit(invocation, wait=True)
         submitted = await self.submit(invocation, wait=False)
         number, seed, kind = invocation.id, invocation.random_seed, invocation.target.kind
         del invocation
         memory.clear()
         if kind is TargetKind.WORKFLOW_RUN and not submitted.is_new:
             return submitted
-        attached = await self.attach(number, wait=True, random_seed=seed)
+        attached = await self._attach(number, wait=True, random_seed=seed)
         if attached.outcome is None:
             raise Unanswered("the invocation has ended, but its outcome is no longer kept")
-        return Submitted(submitted.is_new, None, attached.outcome, attached.expires_at_ms)
+        return Submitted(
+            submitted.is_new, None, attached.outcome, attached.expires_at_ms, attached.large
+        )
 
-    async def attach(
+    async def attach(self, invocation: RawInvocationId, *, wait: bool) -> Attached:
+        """The outcome of an invocation. With `wait` the answer comes when it has ended. Raises
+        Unanswered.
+        """
+        return await self._whole(invocation, await self._attach(invocation, wait=wait))
+
+    async def _attach(
         self,
         invocation: RawInvocationId,
         *,
@@ -189,9 +229,6 @@ class InvocationClient:
         random_seed: int | None = None,
         stored_bytes_max: int = 0,
     ) -> Attached:
-        """The outcome of an invocation. With `wait` the answer comes when it has ended. Raises
-        Unanswered.
-        """
         return await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: AttachInvocation(
@@ -202,8 +239,10 @@ class InvocationClient:
         )
 
     async def fetch(self, invocation: RawInvocationId, memory: Share, *, wait: bool) -> Attached:
-        """As `attach`. A large outcome that is stored stays there until there is memory for it."""
-        attached = await self.attach(invocation, wait=wait, stored_bytes_max=SMALL_BYTES)
+        """As `attach`, but a stored outcome stays there until there is memory for it. The caller
+        reads a result in pieces with `read_result`.
+        """
+        attached = await self._attach(invocation, wait=wait, stored_bytes_max=SMALL_BYTES)
         if not attached.large_outcome_bytes:
             return attached
         try:
@@ -211,7 +250,7 @@ class InvocationClient:
                 await memory.hold(attached.large_outcome_bytes // OUTCOMES_PER_BODY)
         except TimeoutError:
             raise Unanswered("other large payloads use the memory of this node") from None
-        return await self.attach(invocation, wait=wait)
+        return await self._attach(invocation, wait=wait)
 
     async def notify(self, invocation: RawInvocationId, signal: Entry) -> None:
         """Send a signal to an invocation. Raises Unanswered."""

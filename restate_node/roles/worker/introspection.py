@@ -14,6 +14,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -22,13 +23,12 @@ from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.journal_table import (
     ENTRY,
     EVENT,
-    complete_entry,
     decode_entry,
     decode_event,
-    payload_bytes,
     place_of_entry,
     read_entry,
     read_notification,
+    time_and_size,
 )
 from restate_node.protocol.partition.promise_table import PROMISE, decode_promise
 from restate_node.protocol.partition.queue_table import INBOX, LOCK, decode_waiting, read_patch
@@ -42,6 +42,7 @@ from restate_node.protocol.partition.tables import (
     service_prefix,
     successor,
 )
+from restate_node.protocol.partition.value_table import large_value_in, pieces_of, size_of, whole
 from restate_node.roles.worker.invocation_lists import read_listed
 from restate_node.roles.worker.invocation_rows import (
     Values,
@@ -69,6 +70,7 @@ from restate_node.types.partition_keys import partition_key_of_key, partition_ke
 from restate_node.types.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
 from restate_node.wire.journal_texts import Called, LargeText, call_of, describe
+from restate_node.wire.service_pieces import Part, size_of_parts, with_values
 
 PAGE_BYTES_MAX: Final = 1024 * 1024
 PAGE_ROWS_MAX: Final = 256
@@ -92,8 +94,8 @@ class _Kind:
     values: Callable[[View, bytes, bytes, Wanted], Values | None]
     in_key: Wanted = frozenset()
     """If values may be large: the columns for which the key of a row is sufficient."""
-    size_bytes: Callable[[bytes, bytes], int] = lambda _, value: len(value)
-    """Of the value of a row, with rows that belong to it."""
+    contents: Wanted = frozenset()
+    """The columns that need the pieces of a large value."""
 
 
 def read_rows(view: View, request: ReadRows, is_late: Callable[[], bool] = lambda: False) -> Rows:
@@ -118,7 +120,7 @@ def _read_page(view: View, kind: _Kind, request: ReadRows, is_late: Callable[[],
     row_bytes_max, before = request.row_bytes_max or sys.maxsize, request.after
     for found in _candidates(view, kind, request, wanted):
         for key, value in found:
-            if (row_bytes := kind.size_bytes(key, value)) > row_bytes_max:
+            if (row_bytes := _row_bytes(view, kind, value, wanted)) > row_bytes_max:
                 return Rows(rows, before, large_row_bytes=row_bytes)
             examined += 1
             size += len(value)
@@ -132,6 +134,12 @@ def _read_page(view: View, kind: _Kind, request: ReadRows, is_late: Callable[[],
         if is_late():
             return Rows(rows, found[-1][0])
     return Rows(rows, None)
+
+
+def _row_bytes(view: View, kind: _Kind, row: bytes, wanted: Wanted) -> int:
+    """How much has to be read for a row."""
+    large = None if wanted.isdisjoint(kind.contents) else large_value_in(view.store, row)
+    return len(row) + (0 if large is None else large.size_bytes)
 
 
 async def write_large_texts(page: Rows) -> None:
@@ -236,6 +244,7 @@ def _fits(values: Values, column: str | None, wanted: str | None) -> bool:
 
 
 _IN_KEY_OF_ENTRY: Final = frozenset(["partition_key", "id", "index", "version", "completed"])
+_CONTENTS_OF_ENTRY: Final = frozenset(["raw", "entry_json"])
 _SMALL_IN_ENTRY: Final = _IN_KEY_OF_ENTRY | {"raw_length", "appended_at"}
 _UNDESCRIBED: Final = _SMALL_IN_ENTRY | {"raw"}
 """Columns for which the content of an entry need not be decoded."""
@@ -251,17 +260,21 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     }
     if wanted <= _IN_KEY_OF_ENTRY:
         return values
-    _, row = decode_entry(key, raw)
-    values["raw_length"] = payload_bytes(key, raw)
-    values["appended_at"] = row.at_ms
-    if wanted <= _SMALL_IN_ENTRY:
+    values["appended_at"], values["raw_length"] = time_and_size(key, raw)
+    is_large = large_value_in(view.store, raw) is not None
+    if wanted <= _SMALL_IN_ENTRY and not is_large:
         return values
-    row = complete_entry(view.store, invocation, row)
-    values["raw"] = row.entry.payload if "raw" in wanted else None
+    entry = small = decode_entry(key, raw)[1].entry
+    if is_large:
+        parts = with_values(entry.payload, partial(large_value_in, view.store))
+        values["raw_length"] = size_of_parts(parts)
+        if wanted & _CONTENTS_OF_ENTRY:
+            entry = Entry(entry.kind, b"".join(_contents(view, parts)))
+    values["raw"] = entry.payload if "raw" in wanted else None
     if wanted <= _UNDESCRIBED:
         return values
-    called = _called(view, invocation, row.entry)
-    text = describe(row.entry, called)
+    called = _called(view, invocation, small)
+    text = describe(entry if "entry_json" in wanted else small, called)
     values |= {
         "entry_type": text.type,
         "name": text.name,
@@ -276,6 +289,11 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
         callee = called.invocation
         values["invoked_id"] = None if callee is None else id_text(callee)
     return values
+
+
+def _contents(view: View, parts: list[Part]) -> Iterator[bytes]:
+    for part in parts:
+        yield from (part,) if isinstance(part, bytes) else pieces_of(view.store, part)
 
 
 def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
@@ -313,22 +331,27 @@ def _event(_view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
 # ---------------------------------------------------------------- objects and workflows
 
 
+_CONTENTS_OF_STATE: Final = frozenset(["value", "value_utf8"])
+_CONTENTS_OF_PROMISE: Final = frozenset(
+    ["completion_success_value", "completion_success_value_utf8"]
+)
 _IN_KEY_OF_STATE: Final = frozenset(
     ["partition_key", "scope", "service_name", "service_key", "key", "key_length"]
 )
 
 
-def _state(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
+def _state(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     owner, position = owner_in(key)
     name = key[position:].decode()
+    value = whole(view.store, raw) if wanted & _CONTENTS_OF_STATE else b""
     return {
         **_owned(owner),
         "scope": owner.scope,
         "key": name,
         "key_length": len(name.encode()),
-        "value_utf8": _text(raw) if "value_utf8" in wanted else None,
-        "value": raw if "value" in wanted else None,
-        "value_length": len(raw),
+        "value_utf8": _text(value) if "value_utf8" in wanted else None,
+        "value": value if "value" in wanted else None,
+        "value_length": size_of(view.store, raw),
     }
 
 
@@ -355,7 +378,7 @@ def _lock(_view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
     return {**_owned(owner), "invocation_id": id_text(RawInvocationId(raw))}
 
 
-def _promise(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
+def _promise(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     owner, position = owner_in(key)
     promise = decode_promise(raw)
     values: dict[str, Any] = {
@@ -365,7 +388,8 @@ def _promise(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
         "completed": promise.outcome is not None,
     }
     match promise.outcome:
-        case Success(value):
+        case Success(stored):
+            value = whole(view.store, stored) if wanted & _CONTENTS_OF_PROMISE else b""
             if "completion_success_value" in wanted:
                 values["completion_success_value"] = value
             if "completion_success_value_utf8" in wanted:
@@ -398,12 +422,12 @@ _KINDS: Final = {
         _Kind(sql.SYS_INVOCATION, INVOCATION, True, invocation_values),
         _Kind(sql.SYS_INVOCATION_STATUS, INVOCATION, True, status_values),
         _Kind(sql.SYS_INVOCATION_STATE, RUNNING, True, state_values),
-        _Kind(sql.SYS_JOURNAL, ENTRY, True, _journal, _IN_KEY_OF_ENTRY, payload_bytes),
+        _Kind(sql.SYS_JOURNAL, ENTRY, True, _journal, _IN_KEY_OF_ENTRY, _CONTENTS_OF_ENTRY),
         _Kind(sql.SYS_JOURNAL_EVENTS, EVENT, True, _event),
-        _Kind(sql.STATE, STATE, False, _state, _IN_KEY_OF_STATE),
+        _Kind(sql.STATE, STATE, False, _state, _IN_KEY_OF_STATE, _CONTENTS_OF_STATE),
         _Kind(sql.SYS_INBOX, INBOX, False, _inbox),
         _Kind(sql.SYS_KEYED_SERVICE_STATUS, LOCK, False, _lock),
-        _Kind(sql.SYS_PROMISE, PROMISE, False, _promise),
+        _Kind(sql.SYS_PROMISE, PROMISE, False, _promise, contents=_CONTENTS_OF_PROMISE),
     )
 }
 assert _KINDS.keys() == sql.PARTITION_TABLES.keys(), "a table without rows"

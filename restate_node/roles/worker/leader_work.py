@@ -42,6 +42,7 @@ from restate_node.protocol.partition.invocation_table import (
 )
 from restate_node.protocol.partition.queue_table import read_lock
 from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.introspection import PAGE_S_MAX, read_rows
 from restate_node.roles.worker.invocation_rows import View
@@ -64,6 +65,8 @@ from restate_node.types.invocation_messages import (
     AttachStatus,
     ControlInvocation,
     NotifyInvocation,
+    PieceRead,
+    ReadPiece,
     ReadRows,
     Rows,
     SubmitInvocation,
@@ -72,10 +75,12 @@ from restate_node.types.invocation_messages import (
 )
 from restate_node.types.invocations import (
     Invocation,
+    Outcome,
     Success,
     id_text,
     partition_key_of_id,
 )
+from restate_node.types.large_values import LargeValue, Piece
 from restate_node.types.offsets import Lsn
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
@@ -154,7 +159,7 @@ class LeaderWork:
                 case RunInvocation():
                     self.invoker.run(effect)
                 case Ended():
-                    self._submissions.ended(effect)
+                    self._submissions.ended(effect, self._large(effect.outcome))
                     self._observer.ended(effect)
                 case Accepted():
                     self._submissions.accepted(effect, self._loop.time())
@@ -191,6 +196,19 @@ class LeaderWork:
         else:
             self._term.propose(partition_key_of_id(progress.invocation), progress, written)
 
+    @property
+    def takes_pieces(self) -> bool:
+        """See `RunLog`."""
+        return self._context.cluster_format() >= Format.SECOND
+
+    async def write_piece(self, piece: Piece, run: wal.SendingRun) -> None:
+        """See `RunLog`."""
+        await self.room()
+        if not self._term.over.is_set():
+            key, written = partition_key_of_id(run.invocation), asyncio.Event()
+            self._term.propose(key, wal.KeepPiece(piece, run), written.set)
+            await written.wait()
+
     # ------------------------------------------------------------ requests
 
     def submit(self, request: SubmitInvocation, reply: Reply) -> None:
@@ -216,8 +234,14 @@ class LeaderWork:
         """Answers by `reply`, when it is in the log; raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
-        piece = request.number, request.content
-        self._write(key, wal.ArgumentPiece(request.invocation, request.random_seed, *piece), reply)
+        self._write(key, wal.KeepPiece(request.piece), reply)
+
+    def read_piece(self, request: ReadPiece) -> PieceRead:
+        """Raises RpcFailure."""
+        try:
+            return PieceRead(read_piece(self._store, request.reference, request.number))
+        except ValueDeleted as error:
+            raise RpcFailure(RpcCode.FORBIDDEN, str(error)) from None
 
     def attach(self, request: AttachInvocation, reply: Reply) -> None:
         """Answers by `reply`; raises RpcFailure. If the tables lack the invocation, a newer leader
@@ -250,7 +274,7 @@ class LeaderWork:
         if record is None:
             reply(Attached(AttachStatus.NOT_FOUND))
         elif record.stage is Stage.COMPLETED:
-            reply(_ended(record, request.stored_bytes_max))
+            reply(_ended(record, request.stored_bytes_max, self._large(record.outcome)))
         elif request.wait:
             self._submissions.wait(request.invocation, reply, None, self._loop.time())
         else:
@@ -336,10 +360,17 @@ class LeaderWork:
         if not wait or (not is_new and record.target.kind is TargetKind.WORKFLOW_RUN):
             reply(Submitted(is_new, record.start_at_ms))
         elif record.stage is Stage.COMPLETED:
-            reply(Submitted(is_new, None, record.outcome, record.expires_at_ms))
+            reply(
+                Submitted(
+                    is_new, None, record.outcome, record.expires_at_ms, self._large(record.outcome)
+                )
+            )
         else:
             self._check_questions()
             self._submissions.wait(call.id, reply, is_new, self._loop.time())
+
+    def _large(self, outcome: Outcome | None) -> LargeValue | None:
+        return large_value_in(self._store, outcome.value) if isinstance(outcome, Success) else None
 
     def _write(self, key: int, command: wal.Command, reply: Reply) -> None:
         """Answer when the command is in the log."""
@@ -374,7 +405,7 @@ class LeaderWork:
             self._submissions.sweep(self._loop.time())
 
 
-def _ended(record: InvocationRecord, bytes_max: int) -> Attached:
+def _ended(record: InvocationRecord, bytes_max: int, large: LargeValue | None) -> Attached:
     outcome, large_bytes = record.outcome, 0
     if bytes_max and isinstance(outcome, Success) and len(outcome.value) > bytes_max:
         outcome, large_bytes = None, len(outcome.value)
@@ -384,6 +415,7 @@ def _ended(record: InvocationRecord, bytes_max: int) -> Attached:
         record.expires_at_ms,
         record.target,
         large_outcome_bytes=large_bytes,
+        large=large,
     )
 
 

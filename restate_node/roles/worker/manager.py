@@ -44,6 +44,7 @@ from restate_node.types.invocation_messages import (
     AttachInvocation,
     ControlInvocation,
     NotifyInvocation,
+    ReadPiece,
     ReadRows,
     Rows,
     SubmitInvocation,
@@ -113,6 +114,7 @@ class PartitionManager:
         self._router.serve(CreateSnapshot, self._serve_create_snapshot)
         self._router.on(SubmitInvocation, self._on_submit)
         self._router.on(SubmitPiece, self._on_piece)
+        self._router.on(ReadPiece, self._on_read_piece)
         self._router.on(AttachInvocation, self._on_attach)
         self._router.on(NotifyInvocation, self._on_notify)
         self._router.on(ControlInvocation, self._on_control_invocation)
@@ -190,6 +192,9 @@ class PartitionManager:
 
     def _on_piece(self, _: Peer, request: SubmitPiece, reply: Reply) -> None:
         self._processor(request.partition).work.keep_piece(request, reply)
+
+    def _on_read_piece(self, _: Peer, request: ReadPiece, reply: Reply) -> None:
+        reply(self._processor(request.partition).work.read_piece(request))
 
     def _on_attach(self, _: Peer, request: AttachInvocation, reply: Reply) -> None:
         self._processor(request.partition).work.attach(request, reply)

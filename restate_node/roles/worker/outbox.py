@@ -5,6 +5,8 @@
 Messages are sent in order, each with its number. After a change of leader, the new leader sends all
 messages of the outbox again, and the other partitions drop duplicates by their numbers. Once all
 messages up to a number are committed, a record in this partition's own log removes their rows.
+
+If a message refers to a large value, the pieces of the value go to the other log before it.
 """
 
 from __future__ import annotations
@@ -16,15 +18,17 @@ import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogError
 from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from
+from restate_node.protocol.partition.value_table import large_value_in, pieces_of
 from restate_node.roles.worker.log import Log, LogAppender
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.term import Term
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogId
+from restate_node.types.large_values import LargeValue, Piece
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition, PartitionTable
 from restate_node.types.records import pack_parts
-from restate_node.types.wal import Envelope, PartitionProducer, TruncateOutbox
+from restate_node.types.wal import Envelope, KeepPiece, PartitionProducer, TruncateOutbox
 
 logger = structlog.get_logger(__name__)
 
@@ -71,6 +75,8 @@ class Outbox:
                     await self._look.wait()
                     self._look.clear()
                     await self._send(group)
+        except* AppendFailed:
+            self._term.over.set()
         finally:
             self._appenders.clear()
 
@@ -80,17 +86,26 @@ class Outbox:
             return
         for number, message in messages_from(self._store, self._next, room):
             appender = await self._appender(group, message.partition_key)
-            while appender.is_full:  # noqa: ASYNC110, an appender has no event for it
-                await asyncio.sleep(ROOM_PAUSE_S)
-            envelope = self._envelope(number, message)
+            batch = pack_parts(self._term.encode(self._envelope(number, message)))
+            if (value := large_value_in(self._store, batch.body)) is not None:
+                await self._send_pieces(appender, number, message, value)
+            await _room(appender)
             self._under_way[number] = False
             self._next = number + 1
-            appender.submit(
-                pack_parts(self._term.encode(envelope)),
-                lambda result, number=number: self._committed(number, result),
-            )
+            appender.submit(batch, lambda result, number=number: self._committed(number, result))
         if messages_from(self._store, self._next, 1):
             self._look.set()
+
+    async def _send_pieces(
+        self, appender: LogAppender, number: int, message: OutboxMessage, value: LargeValue
+    ) -> None:
+        """One at a time, so that only one is in memory. Raises AppendFailed."""
+        sender = PartitionProducer(self._partition.id, number)
+        for index, content in enumerate(pieces_of(self._store, value)):
+            command = KeepPiece(Piece(value.reference, index, content), sender)
+            envelope = Envelope(None, message.partition_key, command, message.at_ms)
+            await _room(appender)
+            await appender.append(pack_parts(self._term.encode(envelope)))
 
     def _envelope(self, number: int, message: OutboxMessage) -> Envelope:
         producer = PartitionProducer(self._partition.id, number)
@@ -132,3 +147,8 @@ class Outbox:
         if arrived is not None and not self._term.over.is_set():
             self._term.propose(self._partition.key_range.start, TruncateOutbox(arrived))
             self._look.set()
+
+
+async def _room(appender: LogAppender) -> None:
+    while appender.is_full:  # noqa: ASYNC110, an appender has no event for it
+        await asyncio.sleep(ROOM_PAUSE_S)

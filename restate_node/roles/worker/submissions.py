@@ -25,6 +25,7 @@ from restate_node.types.invocation_messages import (
     Submitted,
 )
 from restate_node.types.invocations import RawInvocationId
+from restate_node.types.large_values import LargeValue
 
 QUESTIONS_MAX: Final = 100_000
 ROUND_S: Final = 20.0
@@ -48,13 +49,13 @@ class _Waiting:
     is_new: bool | None
     until: float
 
-    def answer(self, ended: Ended) -> None:
+    def answer(self, ended: Ended, large: LargeValue | None) -> None:
         """Reply with the outcome."""
         if self.is_new is not None:
-            self.reply(Submitted(self.is_new, None, ended.outcome, ended.expires_at_ms))
+            self.reply(Submitted(self.is_new, None, ended.outcome, ended.expires_at_ms, large))
         else:
             status, expires = AttachStatus.ENDED, ended.expires_at_ms
-            self.reply(Attached(status, ended.outcome, expires, ended.target))
+            self.reply(Attached(status, ended.outcome, expires, ended.target, large=large))
 
 
 class Submissions:
@@ -109,10 +110,10 @@ class Submissions:
             else:
                 submission.reply(Submitted(effect.is_new, effect.start_at_ms))
 
-    def ended(self, effect: Ended) -> None:
-        """The invocation has an outcome."""
+    def ended(self, effect: Ended, large: LargeValue | None) -> None:
+        """The invocation has an outcome, which may refer to a large value."""
         for waiting in self._waiting.pop(effect.invocation, []):
-            waiting.answer(effect)
+            waiting.answer(effect, large)
 
     def operated(self, effect: Operated) -> None:
         """The operation was applied."""

@@ -89,8 +89,9 @@ def test_a_large_journal_is_sent_in_pieces() -> None:
     large = Entry(T.RUN_COMPLETION, bytes(5000))
     journal = [INPUT, *[SLEPT] * 50, large, *[SLEPT] * 50]
     pieces = list(Session(replace(BEGIN, journal=journal), service_control, OPTIONS).opening())
-    assert large.payload in pieces
-    assert max(len(piece) for piece in pieces if piece is not large.payload) <= 100
+    alone = service_control.entry_head(large) + large.payload
+    assert alone in pieces
+    assert max(len(piece) for piece in pieces if piece != alone) <= 100
     assert len(pieces) < 20
     assert len(frames(b"".join(pieces))) == 103
 

@@ -94,9 +94,9 @@ class Ledger:
 
     # ------------------------------------------------------------ records
 
-    def write(self, key: int, command: wal.Command) -> list[Effect]:
+    def write(self, key: int, command: wal.Command, dedup: wal.Dedup | None = None) -> list[Effect]:
         """Apply a command; its effects, which are kept as well."""
-        envelope = wal.Envelope(None, key, command, self.now_ms)
+        envelope = wal.Envelope(dedup, key, command, self.now_ms)
         self.log.append(envelope)
         transaction = Transaction(self.rows)
         lsn = Lsn(len(self.log))

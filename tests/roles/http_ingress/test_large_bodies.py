@@ -51,6 +51,7 @@ def test_a_body_above_a_piece_is_sent_in_pieces(
     the client's parts do not match the pieces; compare what the leader got before the call.
     """
     monkeypatch.setattr(submission, "PIECE_BYTES", 100)
+    monkeypatch.setattr(submission, "INLINE_BYTES_MAX", 100)
     monkeypatch.setattr(memory_budget, "SMALL_BYTES", 10)
     parts = [b"1" * 60, b"2" * 60, b"3" * 99, b"4", b"5" * 60]
 
@@ -63,12 +64,11 @@ def test_a_body_above_a_piece_is_sent_in_pieces(
         if known is Format.FIRST:
             assert (call.argument, call.pieces, bench.pieces) == (b"".join(parts), 0, [])
             return
-        assert (call.argument, call.pieces) == (b"", 3)
-        assert [piece.number for piece in bench.pieces] == [0, 1, 2]
-        assert b"".join(piece.content for piece in bench.pieces) == b"".join(parts)
-        assert {(p.invocation, p.random_seed) for p in bench.pieces} == {
-            (call.id, call.random_seed)
-        }
+        pieces = [sent.piece for sent in bench.pieces]
+        assert [piece.number for piece in pieces] == list(range(call.pieces))
+        assert max(len(piece.content) for piece in pieces) == 100
+        assert b"".join(piece.content for piece in pieces) == b"".join(parts)
+        assert {piece.reference for piece in pieces} == {call.argument}
         assert bench.memory.taken_bytes == 0
         assert (await bench.request("POST", "/Greeter/greet", [b"1" * 100])).status == 200
         assert bench.submitted[-1][1].invocation.argument == b"1" * 100, "it fits into one"

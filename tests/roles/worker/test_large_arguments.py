@@ -12,7 +12,7 @@ from invocation_playground import (
 from msgspec.structs import replace as replace_fields
 from worker_world import P0, World, run
 
-from restate_node.roles.worker.invoker import attempt
+from restate_node.roles.worker.invoker import sender
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.invocation_messages import (
@@ -25,6 +25,7 @@ from restate_node.types.invocations import (
     Success,
 )
 from restate_node.types.journal import SignalName
+from restate_node.types.large_values import MARK, Piece, Reference
 from restate_node.wire import journal_codec
 
 pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
@@ -36,7 +37,8 @@ def test_a_large_argument_is_sent_while_it_is_read(
     """Goal: the SDK gets the argument as the client sent it, and each notification once, behind it.
     Method: pieces that the service reads slowly; a signal is stored meanwhile.
     """
-    monkeypatch.setattr(attempt, "BACKLOG_BYTES_MAX", 1000)
+    monkeypatch.setattr(sender, "BACKLOG_BYTES_MAX", 1000)
+    reference = Reference(MARK + bytes(12))
     pieces = [bytes([number]) * 100_000 for number in (1, 2, 3)]
 
     async def main(world: World) -> None:
@@ -50,9 +52,9 @@ def test_a_large_argument_is_sent_while_it_is_read(
         world.services.options = SimServiceOptions(window_bytes=5000, backlog_bytes_low=500)
         [worker] = await world.add_workers(1)
         await world.elect(worker)
-        call = replace_fields(play.call("Greeter", "wait"), pieces=3)
+        call = replace_fields(play.call("Greeter", "wait"), argument=reference, pieces=3)
         for number, piece in enumerate(pieces):
-            await worker.ask(SubmitPiece(P0, call.id, call.random_seed, number, piece))
+            await worker.ask(SubmitPiece(P0, call.id, Piece(reference, number, piece)))
         assert (await submit(worker, call, wait=False)).is_new
         await becomes(worker, call.id, "running")
         signal = journal_codec.signal(SignalName("go"), Success(b"now"))

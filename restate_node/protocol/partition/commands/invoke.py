@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.partition.commands.arguments import input_in_pieces
+from restate_node.protocol.partition.commands.values import has_argument
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
@@ -21,7 +21,7 @@ from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
 from restate_node.types.invocations import WORKFLOW_ALREADY_INVOKED, Invocation, Outcome
-from restate_node.types.journal import Entry, MessageType, is_command, is_notification
+from restate_node.types.journal import MessageType, is_command, is_notification
 from restate_node.types.journal_commands import Output
 from restate_node.types.targets import TargetKind
 from restate_node.types.wal import Invoke, Pinned
@@ -34,19 +34,13 @@ def invoke(machine: Machine, command: Invoke) -> None:
     if record is not None and record.stands_for(call.random_seed):
         _join(machine, call, record)
         return
-    entry = _input(machine, call)
-    if entry is None:
+    if not has_argument(machine, call):
         machine.effects.append(ArgumentMissing(call.id, call.random_seed))
         return
     if record is not None:
         forget(machine, call.id, record)
+    entry = machine.codec.input(call.argument, call.headers)
     begin(machine, call, [JournalRow(0, entry, machine.now_ms)])
-
-
-def _input(machine: Machine, call: Invocation) -> Entry | None:
-    if call.pieces:
-        return input_in_pieces(machine, call)
-    return machine.codec.input(call.argument, call.headers)
 
 
 def begin(

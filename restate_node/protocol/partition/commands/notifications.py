@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import assert_never
 
-from restate_node.protocol.partition.commands.arguments import forget_argument
 from restate_node.protocol.partition.commands.operate import cancel
 from restate_node.protocol.partition.commands.schedules import end_run
+from restate_node.protocol.partition.commands.values import forget_value
 from restate_node.protocol.partition.invocation_table import (
     Stage,
     Waiter,
@@ -86,8 +86,8 @@ def fire_timer(machine: Machine, command: FireTimer) -> None:
             take_response(machine, response)
         case TimerKind.FORGET | TimerKind.FORGET_JOURNAL:
             _forget(machine, timer)
-        case TimerKind.FORGET_ARGUMENT:
-            forget_argument(machine, timer)
+        case TimerKind.FORGET_VALUE:
+            forget_value(machine, timer)
         case TimerKind.SCHEDULE:
             raise AssertionError("the leader proposes AdvanceSchedule for these timers")
         case _:

@@ -8,6 +8,9 @@
 The attempt reads the journal and begins to listen for stored entries in the same turn of the loop.
 So the SDK gets each entry once: in the replay, or as a notification.
 
+The session sees only references to large values: a `ValueCutter` takes the values out of what the
+SDK sends, and the `Sender` puts them into what the SDK gets.
+
 Drives `protocol.invocation.session`.
 """
 
@@ -23,6 +26,7 @@ from restate_node.protocol.invocation import session as said
 from restate_node.protocol.invocation.session import Session, SessionOptions
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import Stored
+from restate_node.protocol.partition.value_table import ValueDeleted
 from restate_node.roles.worker.invoker.commands import (
     WITH_TARGET,
     CommandRefused,
@@ -32,6 +36,7 @@ from restate_node.roles.worker.invoker.commands import (
 )
 from restate_node.roles.worker.invoker.context import Reporter, Services
 from restate_node.roles.worker.invoker.place import BODY_SHOWN_MAX, AttemptPlace
+from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.memory_budget import Share
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import (
@@ -49,6 +54,7 @@ from restate_node.types.attempts import (
 from restate_node.types.invocations import RawInvocationId
 from restate_node.types.journal import AwaitPoint, Entry
 from restate_node.types.journal_commands import Call
+from restate_node.types.large_values import MARK, PIECE_BYTES, Piece, Reference, new_reference
 from restate_node.types.wal import (
     AttemptProgress,
     Completed,
@@ -57,6 +63,7 @@ from restate_node.types.wal import (
     RunEnd,
     Suspended,
 )
+from restate_node.wire.service_pieces import ValueCutter
 
 REPORT_BYTES_MAX: Final = 1024 * 1024
 """Entries that arrive together are reported in one record up to this size. A larger entry gets a
@@ -64,8 +71,6 @@ record of its own, so that the log does not refuse it because of the entries bes
 """
 REPORT_ENTRIES_MAX: Final = 32
 """A replica applies a report in one go, and an entry, such as a call, takes up to 0.2 ms."""
-BACKLOG_BYTES_MAX: Final = 1024 * 1024
-"""Above it, the rest of the journal waits until the service has read most of this."""
 READ_BYTES_MAX: Final = 32 * 1024
 """Of small messages there are hundreds in so many bytes. Then the loop gets a turn."""
 
@@ -91,9 +96,11 @@ def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
 
 
 def _payload_bytes(beginning: SessionBegin) -> int:
-    """Of journal and state together."""
-    journal_bytes = sum(len(entry.payload) for entry in beginning.journal)
-    return journal_bytes + sum(len(value) for _, value in beginning.state)
+    """Of journal and state together. Large values pass piece by piece."""
+    payloads = [entry.payload for entry in beginning.journal]
+    payloads += [value for _, value in beginning.state]
+    has_large = any(MARK in payload for payload in payloads)
+    return sum(map(len, payloads)) + (PIECE_BYTES if has_large else 0)
 
 
 class Attempt:
@@ -106,6 +113,7 @@ class Attempt:
         place: AttemptPlace,
         services: Services,
         reporter: Reporter,
+        new_sender: Callable[[Exchange], Sender],
         memory: Share,
         clock: Clock,
         rng: Random,
@@ -121,8 +129,8 @@ class Attempt:
         self._loop = asyncio.get_running_loop()
         self._session: Session | None = None
         self._exchange: Exchange | None = None
-        self._stored_early: list[Stored] | None = None
-        """What was stored after the journal was read, while the opening is sent."""
+        self._new_sender = new_sender
+        self._sender: Sender | None = None
         self._acknowledge: deque[int] = deque()
         self._last_activity = self._loop.time()
         self._asked_to_suspend = False
@@ -151,6 +159,8 @@ class Attempt:
             return await self._converse(begin)
         except ServiceError as error:
             return self._why(error)
+        except ValueDeleted as error:
+            return AttemptFailure(ATTEMPT_FAILED, str(error), error_code=ErrorCode.ATTEMPT_FAILED)
         except CommandRefused as error:
             return error.failure
         except RecordTooLarge as error:
@@ -163,6 +173,8 @@ class Attempt:
             )
         finally:
             self._session = None
+            if self._sender is not None:
+                self._sender.close()
             if self._watch is not None:
                 self._watch.cancel()
             if self._exchange is not None and not self._is_over:
@@ -170,10 +182,8 @@ class Attempt:
 
     def stored(self, effect: Stored) -> None:
         """Entries of the run are in the journal: tell the SDK."""
-        session, exchange = self._session, self._exchange
-        if self._stored_early is not None:
-            self._stored_early.append(effect)
-        if session is None or exchange is None:
+        session, sender = self._session, self._sender
+        if session is None or sender is None:
             return
         self._last_activity = self._loop.time()
         if session.may_send:
@@ -182,7 +192,7 @@ class Attempt:
         while self._acknowledge and self._acknowledge[0] < effect.commands:
             out.append(session.acknowledge(self._acknowledge.popleft()))
         if data := b"".join(out):
-            exchange.send(data)
+            sender.send(data)
 
     # ------------------------------------------------------------ the conversation
 
@@ -190,18 +200,18 @@ class Attempt:
         place, transport = self._place, self._services.transport
         exchange = await transport.open(place.address(), place.head(self._invocation))
         self._exchange = exchange
-        session = await self._open(begin, exchange)
+        self._sender = sender = self._new_sender(exchange)
+        session = await self._open(begin, sender)
         if not place.is_bidirectional:
             session.finish()
-            exchange.finish()
-        self._watch = self._loop.call_later(self._timeout_s(), self._look)
+            sender.finish()
         if self._memory.size_bytes:
             await exchange.drained()
             self._memory.clear()
         refusal = await self._check(await exchange.response())
         return refusal or await self._listen(session, exchange)
 
-    async def _open(self, begin: Callable[[], SessionBegin], exchange: Exchange) -> Session:
+    async def _open(self, begin: Callable[[], SessionBegin], sender: Sender) -> Session:
         """Send the journal. It may be large, so no frame knows it afterwards: a handler may run for
         days.
         """
@@ -211,36 +221,22 @@ class Attempt:
             del beginning  # others need the memory, and the journal may change meanwhile
             await self._memory.hold(size_bytes)
             beginning = begin()
-        self._stored_early = early = list[Stored]()
         self.told = self._replayed = len(beginning.journal)
-        session = Session(beginning, self._services.frames, options)
+        self._session = session = Session(beginning, self._services.frames, options)
         del beginning
-        for chunk in session.opening():
-            exchange.send(chunk)
-            if exchange.backlog_bytes > BACKLOG_BYTES_MAX:
-                await self._drain(exchange)
-        self._session, self._stored_early = session, None
-        for effect in early:
-            self.stored(effect)
+        self._last_activity = self._loop.time()
+        self._watch = self._loop.call_later(self._timeout_s(), self._look)
+        await sender.open(session.opening())
         return session
 
-    async def _drain(self, exchange: Exchange) -> None:
-        """Until the service has read most of what was sent. Aborts the exchange if it reads
-        nothing for the abort timeout.
-        """
-        try:
-            async with asyncio.timeout(self._place.handler.abort_timeout_ms / 1000):
-                await exchange.drained()
-        except TimeoutError:
-            self._is_aborted = True
-            exchange.abort()
-
     async def _listen(self, session: Session, exchange: Exchange) -> AttemptResult:
+        limit = self._services.options.message_size_limit_bytes
+        cutter = ValueCutter(limit if self._reporter.takes_pieces else 0, self._new_reference)
         while True:
             data = await exchange.receive()
             self._last_activity = self._loop.time()
             await self._memory.hold(self._memory.payload_bytes + len(data))
-            result = await self._hear(session, data)
+            result = await self._hear(session, cutter, data)
             if result is not None:
                 self._is_over = True
                 exchange.release()
@@ -248,20 +244,33 @@ class Attempt:
             assert data, "a stream that ends is an event"
             del data  # the next may be long in coming
 
-    async def _hear(self, session: Session, data: bytes) -> AttemptResult | None:
+    async def _hear(
+        self, session: Session, cutter: ValueCutter, data: bytes
+    ) -> AttemptResult | None:
         """Report what the bytes say; empty ones say that the stream has ended."""
-        for start in range(0, len(data) or 1, READ_BYTES_MAX):
+        if not data:
+            return await self._act(session.receive(cutter.withheld) + session.stream_ended())
+        for start in range(0, len(data), READ_BYTES_MAX):
             if start:
                 await asyncio.sleep(0)  # what is large gets several turns of the loop
-            piece = data[start : start + READ_BYTES_MAX]
-            events = session.receive(piece) if piece else session.stream_ended()
-            if events:
-                if self._memory.size_bytes:
-                    await asyncio.sleep(0)
-                await self._reporter.room()
-                if (result := self._take(events)) is not None:
+            for part in cutter.receive(data[start : start + READ_BYTES_MAX]):
+                if isinstance(part, Piece):
+                    await self._reporter.write_piece(part)
+                    self._last_activity = self._loop.time()
+                elif (result := await self._act(session.receive(part))) is not None:
                     return result
         return None
+
+    async def _act(self, events: list[said.SessionEvent]) -> AttemptResult | None:
+        if not events:
+            return None
+        if self._memory.size_bytes:
+            await asyncio.sleep(0)
+        await self._reporter.room()
+        return self._take(events)
+
+    def _new_reference(self) -> Reference:
+        return new_reference(self._rng, self._clock.monotonic())
 
     def _take(self, events: list[said.SessionEvent]) -> AttemptResult | None:
         """Report entries that arrived together in one record."""
@@ -329,10 +338,10 @@ class Attempt:
 
     def _look(self) -> None:
         """One timer for the whole attempt, set anew only when it goes off: activity is cheap."""
-        left_s = self._last_activity + self._timeout_s() - self._loop.time()
-        session, exchange = self._session, self._exchange
-        if session is None or exchange is None:
+        session, exchange, sender = self._session, self._exchange, self._sender
+        if session is None or exchange is None or sender is None:
             return
+        left_s = max(self._last_activity, sender.read_at) + self._timeout_s() - self._loop.time()
         if left_s <= 0:
             if self._asked_to_suspend or not self._place.is_bidirectional:
                 self._is_aborted = True
@@ -341,7 +350,7 @@ class Attempt:
             self._asked_to_suspend = True
             self._last_activity = self._loop.time()
             session.finish()
-            exchange.finish()
+            sender.finish()
             left_s = self._timeout_s()
         self._watch = self._loop.call_later(max(left_s, 0.001), self._look)
 

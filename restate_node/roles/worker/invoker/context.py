@@ -13,10 +13,11 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import HIGHEST_FORMAT
+from restate_node.types.large_values import Piece
 from restate_node.types.options import InvokerOptions
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.schema import HandlerDefaults, Schema
-from restate_node.types.wal import AttemptProgress
+from restate_node.types.wal import AttemptProgress, SendingRun
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +47,15 @@ class Reporter(Protocol):
         """Write it; reports keep their order. Raises RecordTooLarge."""
         ...
 
+    @property
+    def takes_pieces(self) -> bool:
+        """As in `RunLog`."""
+        ...
+
+    async def write_piece(self, piece: Piece) -> None:
+        """As in `RunLog`."""
+        ...
+
 
 class RunLog(Protocol):
     """Where runs report to: the partition's log."""
@@ -57,5 +67,16 @@ class RunLog(Protocol):
     def report(self, progress: AttemptProgress, written: Callable[[], None]) -> None:
         """Write it; reports keep their order. `written` is called once, later: when it is in the
         log, or will never be. Raises RecordTooLarge.
+        """
+        ...
+
+    @property
+    def takes_pieces(self) -> bool:
+        """Whether all members of the cluster know large values."""
+        ...
+
+    async def write_piece(self, piece: Piece, run: SendingRun) -> None:
+        """Write it in order with the reports, and wait until it is in the log, or will never be.
+        Raises RecordTooLarge.
         """
         ...

@@ -102,6 +102,7 @@ class Invoker:
             self._store,
             self._services,
             self._log,
+            self._tasks,
             self._clock,
             self._rng,
             self._observer,

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -40,13 +41,16 @@ from restate_node.protocol.partition.journal_table import (
 )
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.tables import StateOwner, TableReader
+from restate_node.protocol.partition.value_table import size_of
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.context import RunLog, Services
 from restate_node.roles.worker.invoker.events import paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
+from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
+from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.attempts import (
     ATTEMPT_FAILED,
     PROTOCOL_VERSION_MAX,
@@ -56,8 +60,9 @@ from restate_node.types.attempts import (
     SessionBegin,
 )
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.large_values import Piece
 from restate_node.types.schema import ResolvedHandler
-from restate_node.types.wal import AttemptProgress, Failed, JournalEvent, Paused, RunEnd
+from restate_node.types.wal import AttemptProgress, Failed, JournalEvent, Paused, RunEnd, SendingRun
 from restate_node.wire.service_commands import input_headers
 
 logger = structlog.get_logger(__name__)
@@ -83,6 +88,7 @@ class InvocationRun:
         store: TableReader,
         services: Services,
         log: RunLog,
+        tasks: TaskCenter,
         clock: Clock,
         rng: Random,
         observer: InvocationObserver,
@@ -92,6 +98,7 @@ class InvocationRun:
         self._store = store
         self._services = services
         self._log = log
+        self._tasks = tasks
         self._clock = clock
         self._rng = rng
         self._observer = observer
@@ -135,9 +142,6 @@ class InvocationRun:
                 await self._wait_for_retry()
         except RunIsOver:
             return
-        finally:
-            if not self._unwritten:
-                self._memory.clear()
 
     # ------------------------------------------------------------ what the log says
 
@@ -156,6 +160,16 @@ class InvocationRun:
     async def room(self) -> None:
         """See `Reporter`."""
         await self._log.room()
+
+    @property
+    def takes_pieces(self) -> bool:
+        """See `Reporter`."""
+        return self._log.takes_pieces
+
+    async def write_piece(self, piece: Piece) -> None:
+        """See `Reporter`."""
+        await self._log.write_piece(piece, SendingRun(self.invocation, self.number))
+        self._memory.reuse(len(piece.content))
 
     def stored(self, effect: Stored) -> None:
         """Entries are in the journal."""
@@ -185,6 +199,7 @@ class InvocationRun:
             place,
             self._services,
             self,
+            partial(Sender, self._store, self._tasks, self._services.memory),
             self._memory,
             self._clock,
             self._rng,
@@ -192,6 +207,8 @@ class InvocationRun:
         try:
             result = await attempt.drive(lambda: self._begin(place))
         finally:
+            if not self._unwritten:
+                self._memory.clear()
             self.attempt = None
             self.server = attempt.server or self.server
             self._observer.attempt_ended(began_s, self._end)
@@ -246,7 +263,7 @@ class InvocationRun:
 
     def _begin(self, place: AttemptPlace) -> SessionBegin:
         record = self._record()
-        journal, argument = read_journal(self._store, self.invocation, record.entries)
+        journal = read_journal(self._store, self.invocation, record.entries)
         state, is_partial = self._eager_state(record, place.handler)
         return SessionBegin(
             self.invocation,
@@ -260,7 +277,6 @@ class InvocationRun:
             record.random_seed,
             record.idempotency_key,
             place.is_bidirectional,
-            argument,
             scope=record.target.scope,
             limit_key=record.limit_key,
         )
@@ -275,7 +291,7 @@ class InvocationRun:
         state: list[tuple[str, bytes]] = []
         room_bytes = self._services.options.eager_state_size_limit_bytes
         for name, value in _preloaded(self._store, owner, handler.preload):
-            room_bytes -= len(name) + len(value)
+            room_bytes -= len(name) + size_of(self._store, value)
             if room_bytes < 0:
                 return state, True
             state.append((name, value))

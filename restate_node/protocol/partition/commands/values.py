@@ -1,0 +1,80 @@
+"""The pieces of a large value come before the record that refers to it.
+
+sender              until that record comes, the value is held by
+a run               the row that lists the run; reports of a run that has ended are dropped
+another partition   a row for that partition, which sends its message until it is delivered
+a client            nothing, since the client may leave; a call that comes too late is rejected
+"""
+
+from __future__ import annotations
+
+from restate_node.protocol.dedup import is_new, number_of, producer_of
+from restate_node.protocol.partition.invocation_table import Stage, read_invocation
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.tables import read_highest
+from restate_node.protocol.partition.timer_table import Timer
+from restate_node.protocol.partition.value_table import (
+    expiry,
+    held_by_run,
+    held_by_sender,
+    large_value_in,
+    new_value,
+    read_value,
+    with_piece,
+    without_value,
+)
+from restate_node.types.invocations import Invocation
+from restate_node.types.large_values import Piece, Reference
+from restate_node.types.wal import Dedup, KeepPiece, PartitionProducer, SendingRun
+
+
+def keep_piece(machine: Machine, command: KeepPiece) -> None:
+    """Keep a piece, unless the record that refers to it will be dropped."""
+    piece = command.piece
+    match command.sender:
+        case None:
+            _add(machine, piece)
+        case SendingRun(invocation, run):
+            record = read_invocation(machine.rows, invocation)
+            is_current = record is not None and (record.stage, record.run) == (Stage.INVOKED, run)
+            if is_current and _add(machine, piece):
+                machine.put(held_by_run(invocation, piece.reference))
+        case PartitionProducer() as message:
+            highest = read_highest(machine.rows, machine.partition.id, producer_of(message))
+            if is_new(highest, number_of(message)) and _add(machine, piece):
+                machine.put(held_by_sender(message.partition, piece.reference))
+
+
+def release_sent(machine: Machine, applied: Dedup | None) -> None:
+    """After its message, another partition no longer holds the value that it has sent."""
+    if machine.large_values and isinstance(applied, PartitionProducer):
+        machine.put(held_by_sender(applied.partition, None))
+
+
+def has_argument(machine: Machine, call: Invocation) -> bool:
+    """False if a client has sent pieces, and some are missing."""
+    if not call.pieces:
+        return True
+    value = large_value_in(machine.rows, call.argument)
+    return value is not None and value.pieces == call.pieces
+
+
+def forget_value(machine: Machine, timer: Timer) -> None:
+    """Delete a value whose time without holders is over."""
+    reference = Reference(timer.invocation)
+    record = read_value(machine.rows, reference)
+    assert record is not None and not record.holders, "only a value without holders has a timer"
+    machine.put(*without_value(reference, record))
+    machine.count_large_values(-1)
+
+
+def _add(machine: Machine, piece: Piece) -> bool:
+    """Add the piece if it is the next one. Returns whether its value exists."""
+    record = read_value(machine.rows, piece.reference)
+    if record is None and piece.number == 0:
+        record = new_value(machine.now_ms)
+        machine.set_timer(expiry(piece.reference, record))
+        machine.count_large_values(1)
+    if record is not None and piece.number == record.pieces:
+        machine.put(*with_piece(record, piece))
+    return record is not None

@@ -1,0 +1,109 @@
+"""Sends the frames of an attempt to its SDK, in order.
+
+Most frames leave at once. A large value is read from the store piece by piece, as fast as the SDK
+takes it. Later frames, and the end of the request, wait behind it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, pieces_of
+from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.runtime.services import Exchange
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.large_values import MARK, PIECE_BYTES
+from restate_node.wire.service_pieces import frames_with_values
+
+BACKLOG_BYTES_MAX: Final = 1024 * 1024
+"""Above it, the sender waits until the service has read most of this."""
+
+
+class Sender:
+    """The request of one exchange. Call `open` first, and `close` at the end."""
+
+    def __init__(
+        self, store: TableReader, tasks: TaskCenter, memory: MemoryBudget, exchange: Exchange
+    ) -> None:
+        self._store = store
+        self._tasks = tasks
+        self._memory = memory
+        self._exchange = exchange
+        self._waiting: deque[bytes] = deque()
+        self._is_busy = True
+        self._is_finished = False
+        self._task: asyncio.Task[None] | None = None
+        self.read_at = 0.0
+        """When the SDK last read something that had to wait for it, by the time of the loop."""
+
+    async def open(self, chunks: Iterable[bytes]) -> None:
+        """Send Start and journal, in chunks of whole frames. Raises ValueDeleted."""
+        for frames in chunks:
+            await self._write_frames(frames)
+        await self._catch_up()
+
+    def send(self, frames: bytes) -> None:
+        """Send whole frames. If they cannot be sent, the exchange is aborted."""
+        if not self._is_busy and MARK not in frames:
+            self._exchange.send(frames)
+            return
+        self._waiting.append(frames)
+        if not self._is_busy:
+            self._is_busy = True
+            kind = TaskKind.PARTITION_PROCESSOR
+            self._task = self._tasks.spawn(kind, "large value", self._send_large())
+            self._task.add_done_callback(self._ended)
+
+    def finish(self) -> None:
+        """End the request behind all that was sent."""
+        self._is_finished = True
+        if not self._is_busy:
+            self._exchange.finish()
+
+    def close(self) -> None:
+        """Send nothing more."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _send_large(self) -> None:
+        with self._memory.share() as memory:
+            await memory.hold(PIECE_BYTES)
+            try:
+                await self._catch_up()
+            except ValueDeleted:
+                self._exchange.abort()
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled() or task.exception() is not None:
+            self._exchange.abort()
+
+    async def _catch_up(self) -> None:
+        while self._waiting:
+            await self._write_frames(self._waiting.popleft())
+        self._is_busy = False
+        if self._is_finished:
+            self._exchange.finish()
+
+    async def _write_frames(self, frames: bytes) -> None:
+        if MARK not in frames:
+            await self._write(frames)
+            return
+        for part in frames_with_values(frames, partial(large_value_in, self._store)):
+            if isinstance(part, bytes):
+                await self._write(part)
+                continue
+            for piece in pieces_of(self._store, part):
+                await self._write(piece)
+                await asyncio.sleep(0)
+
+    async def _write(self, data: bytes) -> None:
+        if data:
+            self._exchange.send(data)
+        if self._exchange.backlog_bytes > BACKLOG_BYTES_MAX:
+            await self._exchange.drained()
+            self.read_at = asyncio.get_running_loop().time()

@@ -1,0 +1,60 @@
+"""Large values: arguments, state and results that a node never handles whole.
+
+    client, SDK ─▶ pieces ─▶ log ─▶ rows of pieces ─────────────────▶ pieces ─▶ SDK, client
+                └▶ reference ─▶ log ─▶ journal, state, outcome, message ─┘
+
+A node cuts a large value into pieces while it receives it, and puts a *reference* of 24 bytes in
+its place. The state machine copies the reference like any other value. Where the value leaves the
+partition, the leader sends the pieces instead. So no record, row or turn of the loop grows with the
+size of a value.
+
+A reference is `MARK` and a random number. A user's value may look the same. So bytes count as a
+reference only if the partition has a value for them, and users never see the number of one.
+
+`protocol.partition.value_table` stores the pieces, and `wire.service_pieces` edits the messages of
+SDKs. Since format 2 (`protocol.cluster_format`).
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from random import Random
+from typing import Final, NamedTuple, NewType
+
+INLINE_BYTES_MAX: Final = 1024 * 1024
+"""A larger value is cut into pieces."""
+PIECE_BYTES: Final = 256 * 1024
+MARK: Final = b"\xc1\xfflargevalue"
+"""Not UTF-8, and longer than a number: in a row or an entry, only the value can contain it."""
+REFERENCE_BYTES: Final = 24
+
+Reference = NewType("Reference", bytes)
+
+
+class LargeValue(NamedTuple):
+    """A value that a partition has in pieces."""
+
+    reference: Reference
+    pieces: int
+    size_bytes: int
+
+
+class Piece(NamedTuple):
+    """A part of a value. The first has the number 0."""
+
+    reference: Reference
+    number: int
+    content: bytes
+
+
+def new_reference(rng: Random, now_s: float) -> Reference:
+    """Users see other numbers of `rng`, so this one also depends on the exact time."""
+    source = rng.randbytes(REFERENCE_BYTES) + repr(now_s).encode()
+    return Reference(MARK + blake2b(source, digest_size=REFERENCE_BYTES - len(MARK)).digest())
+
+
+def reference_in(data: bytes | None) -> Reference | None:
+    """What looks like a reference in a row, record or entry. Each has at most one value."""
+    if data is None or (start := data.find(MARK)) < 0:
+        return None
+    return Reference(data[start : start + REFERENCE_BYTES])

@@ -1,0 +1,133 @@
+"""Large values leave the frames of an SDK, and return into them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+import pytest
+from google.protobuf.message import Message
+
+from restate_node.types.journal import MessageType as T
+from restate_node.types.large_values import (
+    MARK,
+    LargeValue,
+    Piece,
+    Reference,
+    new_reference,
+    reference_in,
+)
+from restate_node.wire import service_pieces
+from restate_node.wire.pb import service_protocol_pb2 as pb
+from restate_node.wire.service_frames import REQUESTED_ACK, encode_frame
+from restate_node.wire.service_pieces import ValueCutter, frames_with_values
+
+CONTENT = MARK + Random(1).randbytes(500)
+END = encode_frame(T.END, b"")
+MESSAGES: dict[T, Callable[[pb.Value], Message]] = {
+    T.PROPOSE_RUN_COMPLETION: lambda v: pb.ProposeRunCompletionMessage(
+        result_completion_id=3, value=v.content
+    ),
+    T.CALL_COMMAND: lambda v: pb.CallCommandMessage(service_name="S", parameter=v.content, key="k"),
+    T.ONE_WAY_CALL_COMMAND: lambda v: pb.OneWayCallCommandMessage(parameter=v.content, key="k"),
+    T.OUTPUT_COMMAND: lambda v: pb.OutputCommandMessage(value=v),
+    T.SET_STATE_COMMAND: lambda v: pb.SetStateCommandMessage(key=b"k", value=v, name="n"),
+    T.SEND_SIGNAL_COMMAND: lambda v: pb.SendSignalCommandMessage(idx=17, value=v),
+    T.GET_EAGER_STATE_COMMAND: lambda v: pb.GetEagerStateCommandMessage(key=b"k", value=v),
+    T.COMPLETE_PROMISE_COMMAND: lambda v: pb.CompletePromiseCommandMessage(completion_value=v),
+    T.COMPLETE_AWAKEABLE_COMMAND: lambda v: pb.CompleteAwakeableCommandMessage(value=v),
+}
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service_pieces, "INLINE_BYTES_MAX", 100)
+    monkeypatch.setattr(service_pieces, "PIECE_BYTES", 64)
+    monkeypatch.setattr(service_pieces, "SEARCHED_BYTES", 50)
+
+
+class Cut:
+    """What a cutter makes of a stream that comes in steps."""
+
+    def __init__(self, stream: bytes, step: int = 7, limit: int = 1000) -> None:
+        rng = Random(1)
+        cutter = ValueCutter(limit, lambda: new_reference(rng, 0))
+        self.frames = b""
+        self.values: dict[Reference, list[bytes]] = {}
+        for start in range(0, len(stream), step):
+            for part in cutter.receive(stream[start : start + step]):
+                self._take(part)
+        self.withheld = cutter.withheld
+
+    def _take(self, part: bytes | Piece) -> None:
+        if isinstance(part, bytes):
+            self.frames += part
+            return
+        pieces = self.values.setdefault(part.reference, [])
+        assert part.number == len(pieces) and len(part.content) <= 64
+        assert part.reference not in self.frames, "pieces come before their frame"
+        pieces.append(part.content)
+
+    def _find(self, data: bytes) -> LargeValue | None:
+        reference = reference_in(data)
+        if reference is None or (pieces := self.values.get(reference)) is None:
+            return None
+        return LargeValue(reference, len(pieces), sum(map(len, pieces)))
+
+    def restored(self, frames: bytes) -> bytes:
+        return b"".join(
+            part if isinstance(part, bytes) else b"".join(self.values[part.reference])
+            for part in frames_with_values(frames, self._find)
+        )
+
+
+def frame(kind: T, content: bytes) -> bytes:
+    payload = MESSAGES[kind](pb.Value(content=content)).SerializeToString()
+    return encode_frame(kind, payload, REQUESTED_ACK)
+
+
+@pytest.mark.parametrize("step", [1, 7, 10_000])
+@pytest.mark.parametrize("kind", MESSAGES)
+def test_references_take_the_place_of_large_values(kind: T, step: int) -> None:
+    """Goal: both directions give what protobuf writes. Method: two large values between others."""
+
+    def stream(first: bytes, second: bytes) -> bytes:
+        return frame(kind, CONTENT[:100]) + frame(kind, first) + frame(kind, second) + END
+
+    cut = Cut(stream(CONTENT, CONTENT[:101]), step)
+    assert cut.frames == stream(*cut.values)
+    assert cut.restored(cut.frames) == stream(CONTENT, CONTENT[:101])
+
+
+def test_a_start_has_several_values() -> None:
+    """Goal: all state is restored. Method: the first value only looks like a reference."""
+
+    def start(*values: bytes) -> bytes:
+        state = [pb.StartMessage.StateEntry(key=b"k", value=value) for value in values]
+        return encode_frame(T.START, pb.StartMessage(state_map=state, key="k").SerializeToString())
+
+    cut = Cut(frame(T.OUTPUT_COMMAND, CONTENT) * 2)
+    assert cut.restored(start(CONTENT[:24], *cut.values)) == start(CONTENT[:24], CONTENT, CONTENT)
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        pytest.param(frame(T.SET_STATE_COMMAND, bytes(1000))[8:], id="above the limit"),
+        pytest.param(frame(T.SET_STATE_COMMAND, CONTENT)[8:300], id="longer than its frame"),
+        pytest.param(b"\n\x0c" + MARK + frame(T.SET_STATE_COMMAND, CONTENT)[8:], id="mark before"),
+        pytest.param(pb.SetStateCommandMessage(key=bytes(200)).SerializeToString(), id="no value"),
+        pytest.param(b"\xff" * 200, id="no protobuf"),
+    ],
+)
+def test_other_frames_pass_unchanged(payload: bytes) -> None:
+    """Goal: the session judges them."""
+    stream = encode_frame(T.SET_STATE_COMMAND, payload) + END
+    assert Cut(stream).frames == stream
+
+
+@pytest.mark.parametrize("length", [3, 20, 300])
+def test_an_incomplete_frame_is_withheld(length: int) -> None:
+    """Goal: no reference to a part of a value, and the session learns where the stream ended."""
+    cut = Cut(END + frame(T.OUTPUT_COMMAND, CONTENT)[:length])
+    assert cut.frames == END and cut.withheld
