@@ -62,6 +62,15 @@ def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) ->
     assert report.answered > 10
 
 
+@pytest.mark.parametrize("is_lazy", [False, True])
+def test_large_values_survive_troubles(is_lazy: bool) -> None:
+    """Goal: all invariants hold when values travel in pieces. Method: nearly all count as large."""
+    load = Load(ALL, 0.08, services=ROUGH, outages_max=2, is_lazy=is_lazy, has_large_values=True)
+    report = run_seed(RunOptions(3, budget=SHORT, world=world(load)))
+    assert report.is_green, failure_text(report)
+    assert report.answered > 10
+
+
 def test_operators_may_do_anything_to_invocations() -> None:
     """Goal: who is cancelled, killed, paused, resumed or purged stays so, and all others end; what
     has ended is made again.

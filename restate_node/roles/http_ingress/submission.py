@@ -138,6 +138,7 @@ class InvocationClient:
         """Send the argument in pieces; the invocation has its beginning. Returns the invocation to
         submit. Raises Unanswered, and what the reading of the rest raises.
         """
+        assert invocation.argument, "a large value has at least one piece"
         reference = new_reference(self._rng, self._clock.monotonic())
         number, read = 0, invocation.argument
         while read:

@@ -17,7 +17,7 @@ from restate_node.protocol.partition.invocation_table import InvocationRecord, S
 from restate_node.protocol.partition.machine import JournalCodec, Machine
 from restate_node.protocol.partition.tables import Mutation, StateOwner, TableReader
 from restate_node.protocol.partition.transaction import Transaction
-from restate_node.roles.worker import leader_work, replay
+from restate_node.roles.worker import leader_work, outbox, replay
 from restate_node.roles.worker.outbox import Outbox
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.term import Term
@@ -138,6 +138,10 @@ def _sleeps_end_in_place(inner: WriteEntry) -> WriteEntry:
     return write_entry
 
 
+def _no_pieces(*_: object) -> list[bytes]:
+    return []
+
+
 INVOCATION_MUTANTS: Final = (
     Mutant(
         "effect-applied-twice",
@@ -155,6 +159,11 @@ INVOCATION_MUTANTS: Final = (
         "messages leave the outbox when they were sent, before they are in the log that they are "
         "for: a leader that dies takes them along (V3, P7)",
         (Substitution(Outbox, "_appender", _careless_outbox),),
+    ),
+    Mutant(
+        "reference-without-value",
+        "a message to another partition refers to a large value, but its pieces stay behind",
+        (Substitution(outbox, "pieces_of", lambda _: _no_pieces),),
     ),
     Mutant(
         "lock-released-early",

@@ -149,7 +149,7 @@ class Caller:
 
     async def _submit(self, call: OpenCall) -> None:
         invocation = call.invocation
-        if call.number % IN_PIECES_EVERY == 0:
+        if call.number % IN_PIECES_EVERY == 0 and invocation.argument:
             first, *rest = _cut(invocation.argument)
             beginning = msgspec.structs.replace(invocation, argument=first)
             invocation = await self._client.send_argument(beginning, _Rest(rest))

@@ -46,7 +46,7 @@ def submit(book: Ledger) -> None:
 
 
 def outlasts_timers(book: Ledger) -> bool:
-    """Whether the value, which is complete now, still is after `KEPT_MS`. If not, no row is left."""
+    """Whether the value, which is complete now, still is after `KEPT_MS`. If not, no row stays."""
     assert whole(book.rows, LARGE) == CONTENT
     book.now_ms += KEPT_MS
     book.fire_due()

@@ -115,7 +115,8 @@ def test_a_result_above_32_mib() -> None:
         asked = asyncio.ensure_future(submit(worker, call))
         await becomes(worker, call.id, "backing-off")
         world.cluster_format = int(Format.SECOND)
-        assert (await asked).outcome == Success(bytes(33 * MIB))
+        result = (await asked).large
+        assert result is not None and result.size_bytes == 33 * MIB
 
     run(main, 1, WorkerOptions(invoker=InvokerOptions(message_size_limit_bytes=50 * MIB)))
 
