@@ -109,6 +109,8 @@ class JournalProbe:
             owner, _ = owner_in(row.key)
             if self._writer:
                 name = f"{owner.service}/{owner.key}"
+                if owner.scope is not None:
+                    name += f" in {owner.scope}"
                 self._recorder.add(ObjectWritten(*where, name, self._writer))
         else:
             self._tell_entry(row, where)

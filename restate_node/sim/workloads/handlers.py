@@ -53,6 +53,7 @@ STOPPED: Final = "stopped"
 LONG_EVERY: Final = 4
 LONG_MS: Final = 450
 """Some calls hold a key for so long that they are suspended meanwhile."""
+CHILD_SCOPES: Final = (None, "left", "right")
 ALWAYS: Final = -1
 """The number of a pseudo step: a value that must be the same in every attempt."""
 DUE: Final = "due"
@@ -106,7 +107,7 @@ class Handlers:
 
         async def noted(ctx: Conversation) -> bytes:
             self._book.met(ctx.id, path)
-            again = f"version {ctx.version}, seed {ctx.seed}"
+            again = f"version {ctx.version}, seed {ctx.seed}, in {ctx.scope} {ctx.limit_key}"
             self._recorder.add(StepSeen(self._recorder.now(), ctx.invocation, ALWAYS, again))
             value = await handler(ctx)
             now = self._recorder.now()
@@ -182,10 +183,11 @@ class Handlers:
 
     async def _attach_to_child(self, ctx: Conversation, name: str, steps: list[Any]) -> bytes:
         """Ask for the child's output, wait for it, and ask again: by its id and by its idempotency
-        key.
+        key. With version 7 the child may be in a scope.
         """
         argument = json.dumps(steps).encode()
-        child = await ctx.callee(ctx.send("Program", "run", "", argument, 0, name))
+        scope = CHILD_SCOPES[ctx.seed % len(CHILD_SCOPES)] if ctx.version >= 7 else None
+        child = await ctx.callee(ctx.send("Program", "run", "", argument, 0, name, scope=scope))
         early = await ctx.output(child)
         if early is not None:
             self._told(ctx, child, early)
@@ -193,7 +195,7 @@ class Handlers:
         message = pb.AttachInvocationCommandMessage(invocation_id=child)
         value = self._told(ctx, child, await ctx.attach(message))
         target = pb.IdempotentRequestTarget(
-            service_name="Program", handler_name="run", idempotency_key=name
+            service_name="Program", handler_name="run", idempotency_key=name, scope=scope
         )
         message = pb.AttachInvocationCommandMessage(idempotent_request_target=target)
         self._told(ctx, child, await ctx.attach(message))

@@ -7,7 +7,7 @@ code.
 
     5, 6   commands may be acknowledged; a suspension contains a list
     7      the server acknowledges the result of a side effect instead of returning it; an await
-           point is a tree, and is also sent while the handler runs
+           point is a tree, and is also sent while the handler runs; calls have scopes
 
 The cancel signal has a position in the journal. A handler that waits for a notification after this
 position, or for a missing one, is cancelled, in every attempt at the same point. It may then clean
@@ -116,6 +116,8 @@ class Conversation:
         self.seed = 0
         self.invocation = ""
         self.idempotency_key: str | None = None
+        self.scope: str | None = None
+        self.limit_key: str | None = None
         self.key = ""
         self.argument = b""
         self.state: dict[str, bytes] = {}
@@ -216,11 +218,22 @@ class Conversation:
         await self.result(CompletionId(number))
         return pb.SleepCommandMessage.FromString(written).wake_up_time
 
-    async def call(self, service: str, handler: str, key: str, argument: bytes) -> Outcome | None:
+    async def call(
+        self,
+        service: str,
+        handler: str,
+        key: str,
+        argument: bytes,
+        *,
+        scope: str | None = None,
+        limit_key: str | None = None,
+    ) -> Outcome | None:
         """Call a handler and wait for its outcome. If this invocation is cancelled meanwhile, it
         cancels the callee.
         """
-        identity, completion = self.begin_call(service, handler, key, argument)
+        identity, completion = self.begin_call(
+            service, handler, key, argument, scope=scope, limit_key=limit_key
+        )
         try:
             return await self.result(completion)
         except Cancelled:
@@ -228,7 +241,14 @@ class Conversation:
             raise
 
     def begin_call(
-        self, service: str, handler: str, key: str, argument: bytes
+        self,
+        service: str,
+        handler: str,
+        key: str,
+        argument: bytes,
+        *,
+        scope: str | None = None,
+        limit_key: str | None = None,
     ) -> tuple[CompletionId, CompletionId]:
         """Start a call. Returns the ids of two completions: for the callee's id and for the
         outcome.
@@ -241,6 +261,8 @@ class Conversation:
             parameter=argument,
             invocation_id_notification_idx=identity,
             result_completion_id=number,
+            scope=scope,
+            limit_key=limit_key,
         )
         self.command(MessageType.CALL_COMMAND, message)
         return CompletionId(identity), CompletionId(number)
@@ -253,6 +275,9 @@ class Conversation:
         argument: bytes,
         at_ms: int = 0,
         idempotency_key: str | None = None,
+        *,
+        scope: str | None = None,
+        limit_key: str | None = None,
     ) -> CompletionId:
         """Call without waiting. Returns the id of the completion with the callee's id."""
         identity = self.next_completion()
@@ -264,6 +289,8 @@ class Conversation:
             invoke_time=at_ms,
             invocation_id_notification_idx=identity,
             idempotency_key=idempotency_key,
+            scope=scope,
+            limit_key=limit_key,
         )
         self.command(MessageType.ONE_WAY_CALL_COMMAND, message)
         return CompletionId(identity)
@@ -420,6 +447,7 @@ class Conversation:
             self.idempotency_key = start.idempotency_key
         if (self.seed and self.version < 6) or (self.idempotency_key and self.version < 7):
             raise Broken(f"version {self.version} does not have this field: {start}")
+        self.scope, self.limit_key = start.scope or None, start.limit_key or None
         return start.known_entries
 
     def _is_stopped(self, awaited: tuple[NotificationId, ...]) -> bool:
