@@ -139,6 +139,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         *deployments.paths(),
         *services.paths(),
         *invocations.paths(),
+        *(ScheduleRoutes(sources.schedules).paths() if sources.schedules else ()),
         AdminPath(
             "POST",
             "/query",
@@ -166,19 +167,6 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         AdminPath("POST", "/limits/rules/bulk-delete", cluster.no_rules, "Rules are not supported"),
         AdminPath("POST", "/vqueues/{id}/pause", cluster.no_queues, "There are no such queues"),
         AdminPath("POST", "/vqueues/{id}/resume", cluster.no_queues, "There are no such queues"),
-    ]
-
-
-def _schedule_paths(routes: ScheduleRoutes) -> list[AdminPath]:
-    one = "/schedules/{schedule}"
-    return [
-        AdminPath("POST", "/schedules", routes.create, "Create a schedule"),
-        AdminPath("GET", "/schedules", routes.list, "A page of schedules"),
-        AdminPath("GET", one, routes.get, "One schedule"),
-        AdminPath("DELETE", one, routes.delete, "Remove a schedule"),
-        AdminPath("POST", f"{one}/pause", routes.pause, "Start no more runs"),
-        AdminPath("POST", f"{one}/resume", routes.resume, "Continue with the next moment"),
-        AdminPath("POST", f"{one}/run-now", routes.run_now, "Add one run"),
     ]
 
 

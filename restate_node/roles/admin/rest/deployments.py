@@ -176,7 +176,7 @@ class Deployments:
                 self.remove,
                 "Delete a deployment",
                 name="delete_deployment",
-                query=(Parameter("force", bool, "Must be true: deployments are not drained"),),
+                parameters=(Parameter("force", bool, "Must be true: deployments are not drained"),),
                 answers={202: None},
             ),
         ]

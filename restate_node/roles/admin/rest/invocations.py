@@ -116,7 +116,7 @@ class Invocations:
                 partial(self._act, action.control),
                 action.summary,
                 name=action.name,
-                query=action.query,
+                parameters=action.query,
                 answers=action.answers,
             )
             for verb, action in _ACTIONS.items()
@@ -131,7 +131,7 @@ class Invocations:
                 self.terminate,
                 "Cancel, kill or purge, without learning the result",
                 name="delete_invocation",
-                query=(mode,),
+                parameters=(mode,),
                 answers={202: None},
             ),
         ]

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -25,11 +25,12 @@ _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """An optional parameter in the query string."""
+    """An optional parameter of a request."""
 
     name: str
     type: Any
     description: str
+    place: Literal["query", "header"] = "query"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ class AdminPath:
     body: Any = None
     answers: Mapping[int, Any] = field(default_factory=dict[int, Any])
     """The type for each status of success, or None for an answer without a body."""
-    query: tuple[Parameter, ...] = ()
+    parameters: tuple[Parameter, ...] = ()
     binary_type: str | None = None
     """The media type of answers to clients that do not ask for JSON."""
 
@@ -71,7 +72,7 @@ def describe(paths: Iterable[AdminPath], version: str) -> dict[str, Any]:
 
 
 def _types(path: AdminPath) -> list[Any]:
-    return [path.body, *path.answers.values(), *(parameter.type for parameter in path.query)]
+    return [path.body, *path.answers.values(), *(parameter.type for parameter in path.parameters)]
 
 
 def _operation(path: AdminPath, schema_of: Mapping[Any, Any]) -> dict[str, Any]:
@@ -103,13 +104,13 @@ def _parameters(path: AdminPath, schema_of: Mapping[Any, Any]) -> list[dict[str,
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in _PATH_PARAMETER.findall(path.path)
     ]
-    in_query = [
+    optional = [
         {
             "name": one.name,
-            "in": "query",
+            "in": one.place,
             "description": one.description,
             "schema": schema_of[one.type],
         }
-        for one in path.query
+        for one in path.parameters
     ]
-    return [*in_path, *in_query]
+    return [*in_path, *optional]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from typing import TypeVar
 
 import xxhash
@@ -11,8 +11,14 @@ from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
-from restate_node.types.schedule_documents import NewSchedule
+from restate_node.types.schedule_documents import (
+    NewSchedule,
+    SchedulePage,
+    ScheduleRun,
+    ScheduleView,
+)
 
 Answer = TypeVar("Answer")
 
@@ -22,6 +28,65 @@ class ScheduleRoutes:
 
     def __init__(self, control: ScheduleControl) -> None:
         self._control = control
+
+    def paths(self) -> Sequence[AdminPath]:
+        one, view = "/schedules/{schedule}", {200: ScheduleView}
+        first = Parameter("from", str, "`next` of the page before")
+        once = Parameter("idempotency-key", str, "A repeated request adds no run", "header")
+        return [
+            AdminPath(
+                "POST",
+                "/schedules",
+                self.create,
+                "Create a schedule",
+                name="create_schedule",
+                body=NewSchedule,
+                answers={**view, 201: ScheduleView},
+            ),
+            AdminPath(
+                "GET",
+                "/schedules",
+                self.list,
+                "List schedules, page by page",
+                name="list_schedules",
+                parameters=(first,),
+                answers={200: SchedulePage},
+            ),
+            AdminPath("GET", one, self.get, "Get a schedule", name="get_schedule", answers=view),
+            AdminPath(
+                "DELETE",
+                one,
+                self.delete,
+                "Delete a schedule",
+                name="delete_schedule",
+                answers={204: None},
+            ),
+            AdminPath(
+                "POST",
+                f"{one}/pause",
+                self.pause,
+                "Start no more runs",
+                name="pause_schedule",
+                answers=view,
+            ),
+            AdminPath(
+                "POST",
+                f"{one}/resume",
+                self.resume,
+                "Continue with the next moment",
+                name="resume_schedule",
+                answers=view,
+            ),
+            AdminPath(
+                "POST",
+                f"{one}/run-now",
+                self.run_now,
+                "Add one run",
+                name="run_schedule_now",
+                parameters=(once,),
+                answers={202: ScheduleRun},
+            ),
+        ]
 
     async def create(self, request: Request) -> Response:
         view, is_new = await _answer(self._control.create(await read(request, NewSchedule)))
