@@ -11,12 +11,14 @@ from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
+from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.metrics import registry_of
 from restate_node.node.node import Node
 from restate_node.node.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.schedules import schedule_control
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.operator_service import OperatorHandlers, OperatorSources
 from restate_node.roles.admin.registry import SchemaRegistry
@@ -145,6 +147,7 @@ def admin_api(node: Node) -> AsgiApplication:
             patcher=StatePatcher(node.cache, _started(node.membership), node.fabric),
             controls=InvocationControl(_started(node.calls), node.ports.stream()),
             schedules=schedule_control(node, node.ports.stream()),
+            flow=FlowControl(RuleStore(node.client), node.cache, _started(node.calls), node.clock),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,
@@ -167,6 +170,7 @@ def _query_engine(node: Node) -> QueryEngine:
         node.fabric,
         lambda: node.cache.schema.value,
         node.queries,
+        rules=RuleStore(node.client).read,
     )
 
 

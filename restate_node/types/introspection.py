@@ -2,11 +2,11 @@
 
     SELECT … FROM sys_invocation ─▶ ReadRows to the leader of every partition ─▶ rows
              FROM sys_service    ─▶ the registered services, which every node knows
-             FROM sys_vqueues    ─▶ nothing: such things do not exist here
+             FROM sys_rules      ─▶ the rule book in the metadata store
 
 Clients (the `restate` command, the web interface) select columns by name and insist on types:
-names, types and order are those of Restate 1.7, and what 1.8 added stands last. A row is a list of
-values in the order of the columns; `SqlTable.row` makes one from names. None is always possible.
+names, types and order are those of Restate 1.7, followed by those of 1.8 and our own. A row is a
+list of values in that order; `SqlTable.row` makes one from names. None is always possible.
 
 A column is a text unless its name is followed by a type, as in `retry_count:u64`.
 """
@@ -42,8 +42,8 @@ class Source(Enum):
     """The leader of each partition, for the keys of that partition."""
     METADATA = "metadata"
     """Every node: what it knows of the cluster."""
-    NOTHING = "nothing"
-    """The table has no rows on this server."""
+    RULE_BOOK = "rule book"
+    """The metadata store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,11 +280,11 @@ SYS_DEPLOYMENT = _table(
     """,
 )
 
-# ---------------------------------------------------------------- always empty
+# ---------------------------------------------------------------- of flow control
 
 SYS_LOCKS = _table(
     "sys_locks",
-    Source.NOTHING,
+    Source.PARTITIONS,
     """
     partition_key:u64 scope lock_name acquired_at:time acquired_by
     """,
@@ -292,15 +292,16 @@ SYS_LOCKS = _table(
 
 SYS_RULES = _table(
     "sys_rules",
-    Source.NOTHING,
+    Source.RULE_BOOK,
     """
     pattern concurrency:u32 description disabled:bool version:u32 last_modified:time
+    rate_count:u32 rate_per rate_burst:u32
     """,
 )
 
 SYS_SCHEDULER = _table(
     "sys_scheduler",
-    Source.NOTHING,
+    Source.PARTITIONS,
     """
     partition_key:u64 id num_inbox:u64 status head_entry_id scheduled_at:time blocked_on
     blocked_on_json invoker_concurrency_block_duration:duration
@@ -312,7 +313,7 @@ SYS_SCHEDULER = _table(
 
 SYS_USER_LIMITS = _table(
     "sys_user_limits",
-    Source.NOTHING,
+    Source.PARTITIONS,
     """
     partition_key:u64 scope l1 l2 level usage:u32 concurrency_limit:u32 rule_pattern
     available:u32 num_waiters:u64
@@ -321,7 +322,7 @@ SYS_USER_LIMITS = _table(
 
 SYS_VQUEUE_ENTRY_STATUS = _table(
     "sys_vqueue_entry_status",
-    Source.NOTHING,
+    Source.PARTITIONS,
     """
     partition_key:u64 entry_id vqueue_id stage status has_lock:bool next_at:time
     sequence_number:u64 entry_kind created_at:time transitioned_at:time num_attempts:u32
@@ -337,13 +338,14 @@ SYS_VQUEUE_ENTRY_STATUS = _table(
     total_blocked_on_invoker_concurrency:duration total_blocked_on_throttling_rules:duration
     total_blocked_on_invoker_throttling:duration total_blocked_on_invoker_memory:duration
     total_blocked_on_concurrency_rules:duration total_blocked_on_lock:duration
-    total_blocked_on_deployment_concurrency:duration canonical_id
+    total_blocked_on_deployment_concurrency:duration canonical_id waits_for
     """,
+    id_column="entry_id",
 )
 
 SYS_VQUEUE_META = _table(
     "sys_vqueue_meta",
-    Source.NOTHING,
+    Source.PARTITIONS,
     """
     partition_key:u64 id is_active:bool queue_is_paused:bool service_name scope limit_key
     lock_name created_at:time last_enqueued_at:time last_start_at:time last_attempt_at:time
@@ -357,13 +359,14 @@ SYS_VQUEUE_META = _table(
 
 SYS_VQUEUES = _table(
     "sys_vqueues",
-    Source.NOTHING,
+    Source.PARTITIONS,
     """
     partition_key:u64 id stage status has_lock:bool run_at:time sequence_number:u64 entry_id
     entry_kind created_at:time transitioned_at:time num_attempts:u32 num_errors:u32
     num_pauses:u32 num_suspensions:u32 num_yields:u32 first_attempt_at:time
-    latest_attempt_at:time first_runnable_at:time deployment canonical_id
+    latest_attempt_at:time first_runnable_at:time deployment canonical_id waits_for
     """,
+    id_column="entry_id",
 )
 
 USER_TABLES: Final = (
@@ -390,6 +393,18 @@ USER_TABLES: Final = (
 
 PARTITION_TABLES: Final = by_name(t for t in USER_TABLES if t.source is Source.PARTITIONS)
 """What `ReadRows` may ask for."""
+
+FLOW_TABLES: Final = by_name(
+    [
+        SYS_LOCKS,
+        SYS_SCHEDULER,
+        SYS_USER_LIMITS,
+        SYS_VQUEUE_ENTRY_STATUS,
+        SYS_VQUEUE_META,
+        SYS_VQUEUES,
+    ]
+)
+"""Leaders serve these since format 2. Before, they are empty."""
 
 LISTED_TABLES: Final = by_name([SYS_INVOCATION, SYS_INVOCATION_STATUS])
 """What can be read by time, and counted."""

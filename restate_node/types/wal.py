@@ -32,6 +32,7 @@ from restate_node.types.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.large_values import Piece
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import KeyRange
+from restate_node.types.rules import Limits
 from restate_node.types.schedules import Change, Moment
 from restate_node.types.targets import TargetKind
 
@@ -187,7 +188,16 @@ class Paused(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The last attempt failed, and an operator decides how to continue."""
 
 
-RunEnd: TypeAlias = Completed | Suspended | Failed | Paused
+class BackingOff(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """An attempt in a scope failed, and frees its slots until the next one. Since format 2."""
+
+    until_ms: int
+    retry_count: int
+    failures: int
+    """In a row and without progress."""
+
+
+RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff
 
 
 class JournalEvent(msgspec.Struct, frozen=True, array_like=True):
@@ -263,6 +273,22 @@ class Operate(Whole, frozen=True, tag="operate"):
     protocol_version: int | None = None
 
 
+class ChangeRules(Whole, frozen=True, tag="change-rules"):
+    """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
+    that version of the rule book. Since format 2.
+    """
+
+    changes: tuple[tuple[str, Limits | None], ...]
+    version: int | None = None
+
+
+class PauseQueue(Whole, frozen=True, tag="pause-queue"):
+    """Pause or resume a queue of flow control. Since format 2."""
+
+    queue: bytes
+    is_paused: bool
+
+
 class FireTimer(Whole, frozen=True, tag="timer"):
     """A timer is due. `timer` is its key."""
 
@@ -313,6 +339,8 @@ Command: TypeAlias = (
     | AttachTo
     | Terminate
     | Operate
+    | ChangeRules
+    | PauseQueue
     | FireTimer
     | ChangeSchedule
     | AdvanceSchedule

@@ -5,7 +5,7 @@ for its method, so callers and handlers use structs and never numbers.
 
     10..29 metadata      30..39 gossip and cluster state
     40..59 one loglet    60..69 sequencer    70..89 partitions    90..99 invocations
-    110..114 schedules
+    105..109 flow control    110..114 schedules
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from restate_node.types import forming_messages as forming
-from restate_node.types import gossip, metadata, schedules
+from restate_node.types import gossip, metadata, rules, schedules
 from restate_node.types import invocation_messages as invocations
 from restate_node.types import log_messages as log
 from restate_node.types import metadata_messages as store
@@ -110,6 +110,8 @@ METHODS: tuple[Method, ...] = (
     _row(94, invocations.ReadRows, invocations.Rows, Swimlane.READ),
     _row(95, invocations.SubmitPiece, processors.Proposed, Swimlane.INGRESS),
     _row(96, invocations.ReadPiece, invocations.PieceRead, Swimlane.READ),
+    _row(105, rules.SyncRules, rules.RulesSynced, Swimlane.GENERAL),
+    _row(106, rules.PauseQueue, processors.Proposed, Swimlane.INGRESS),
     _row(110, schedules.SubmitScheduleChange, schedules.ScheduleChanged, Swimlane.INGRESS),
     _row(111, schedules.ReadSchedules, schedules.ScheduleRecords, Swimlane.READ),
 )

@@ -27,6 +27,8 @@ from restate_node.types.wal import (
     PRODUCER_ID_BYTES,
     AdvanceSchedule,
     AttemptProgress,
+    BackingOff,
+    ChangeRules,
     ChangeSchedule,
     Command,
     Dedup,
@@ -36,6 +38,7 @@ from restate_node.types.wal import (
     KeepPiece,
     PartitionProducer,
     PatchStateInTurn,
+    PauseQueue,
     SelfProposal,
     Unreadable,
     UpdateDurability,
@@ -47,6 +50,14 @@ Release 0.1.0 can read smaller ones, so most clusters can go back to it.
 """
 TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Command))
 
+_NEW_COMMANDS: Final = (
+    PatchStateInTurn,
+    KeepPiece,
+    ChangeSchedule,
+    AdvanceSchedule,
+    ChangeRules,
+    PauseQueue,
+)
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
@@ -91,8 +102,9 @@ def _is_new(command: Command) -> bool:
     if isinstance(command, Invoke):
         return command.invocation.pieces > 0 or command.invocation.target.scope is not None
     if isinstance(command, AttemptProgress):
-        return any(entry.is_scoped for entry in command.entries)
-    return isinstance(command, PatchStateInTurn | KeepPiece | ChangeSchedule | AdvanceSchedule)
+        backs_off = isinstance(command.end, BackingOff)
+        return backs_off or any(entry.is_scoped for entry in command.entries)
+    return isinstance(command, _NEW_COMMANDS)
 
 
 def _around(value: bytes, hollow: Envelope) -> tuple[bytes, ...]:

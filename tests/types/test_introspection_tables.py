@@ -8,6 +8,7 @@ import pytest
 
 from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.introspection import (
+    FLOW_TABLES,
     PARTITION_TABLES,
     STATE,
     SYS_INBOX,
@@ -21,6 +22,7 @@ from restate_node.types.introspection import (
 
 CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""
+OURS = {"rate_count", "rate_per", "rate_burst", "waits_for"}
 NAMES = {
     ColumnType.TEXT: "Utf8",
     ColumnType.BYTES: "Binary",
@@ -50,7 +52,9 @@ def told(table: SqlTable) -> list[str]:
             return text
         return text.replace("Utf8", "LargeUtf8").replace("Binary", "LargeBinary")
 
-    return [f"{column.name} {name(column.type)}" for column in table.columns]
+    return [
+        f"{column.name} {name(column.type)}" for column in table.columns if column.name not in OURS
+    ]
 
 
 def test_users_tables_are_those_of_restate() -> None:
@@ -69,7 +73,7 @@ def test_every_table_of_partitions_can_be_narrowed() -> None:
     """
     for table in PARTITION_TABLES.values():
         assert table.source is Source.PARTITIONS
-        assert table.id_column or table.key_column
+        assert table.id_column or table.key_column or table.name in FLOW_TABLES
     assert SYS_INVOCATION.key_column == "target_service_key"
     assert (SYS_INBOX.id_column, SYS_INBOX.partition_key_column) == ("id", "partition_key")
     assert SYS_INVOCATION.partition_key_column is None

@@ -20,6 +20,7 @@ from restate_node.protocol.dedup import is_new, number_of, producer_of
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands import notifications, operate, schedules
 from restate_node.protocol.partition.commands.announce_leader import announce_leader
+from restate_node.protocol.partition.commands.flow import change_rules
 from restate_node.protocol.partition.commands.invoke import invoke
 from restate_node.protocol.partition.commands.patch_state import (
     patch_state,
@@ -29,6 +30,7 @@ from restate_node.protocol.partition.commands.progress import progress
 from restate_node.protocol.partition.commands.update_durability import update_durability
 from restate_node.protocol.partition.commands.values import keep_piece, release_sent
 from restate_node.protocol.partition.effects import Effect
+from restate_node.protocol.partition.lifecycle import start_admitted
 from restate_node.protocol.partition.machine import JournalCodec, Machine
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types import wal
@@ -54,6 +56,8 @@ def apply(
     while machine.messages:
         _perform(machine, *machine.messages.popleft())
     release_sent(machine, envelope.dedup)
+    if machine.scheduler is not None:
+        start_admitted(machine)
     return machine.effects
 
 
@@ -85,6 +89,10 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
             notifications.truncate_outbox(machine, command)
         case wal.Operate():
             operate.operate(machine, command)
+        case wal.ChangeRules():
+            change_rules(machine, command)
+        case wal.PauseQueue():
+            machine.flow.pause(command.queue, command.is_paused)
         case wal.Terminate():
             operate.terminated(machine, command)
         case wal.PatchStateInTurn():

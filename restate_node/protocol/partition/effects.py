@@ -146,6 +146,13 @@ class Operated:
     new_invocation: RawInvocationId | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class RulesApplied:
+    """The partition applies this version of the rule book."""
+
+    version: int
+
+
 Effect: TypeAlias = (
     LeaderAnnounced
     | StatePatched
@@ -159,6 +166,7 @@ Effect: TypeAlias = (
     | RunAgainNow
     | Stored
     | TimerSet
+    | RulesApplied
     | MessageSent
     | Operated
     | ScheduleChanged

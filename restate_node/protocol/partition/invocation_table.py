@@ -8,6 +8,9 @@
                                           │ PAUSED ├───────────┘ COMPLETED ─▶ forgotten
                                           └────────┘  resumed
 
+In a scope, each way to INVOKED leads through a queue (`flow.scheduler`). An invocation waits there
+as INBOXED before its first run, and as READY later.
+
 The argument is not here but in the journal, as its first entry: this row is written at each step.
 """
 
@@ -52,6 +55,13 @@ class Stage(IntEnum):
     SUSPENDED = 3
     PAUSED = 4
     COMPLETED = 5
+    READY = 6
+    """It has begun in a scope, and waits for slots or for its next attempt. Since format 2."""
+
+    @property
+    def text(self) -> str:
+        """Its name in sys_invocation_status."""
+        return "invoked" if self is Stage.READY else self.name.lower()
 
 
 class Waiter(msgspec.Struct, frozen=True, array_like=True):

@@ -45,6 +45,14 @@ def failure_of_pause(
     return _content(invocation, last).get(LAST_FAILURE)
 
 
+def last_transient_error(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> dict[str, Any] | None:
+    """The content of the last event, if that is a failed attempt."""
+    last = read_event(tables, invocation, record.events - 1) if record.events else None
+    return _content(invocation, last) if last and last.kind == TRANSIENT_ERROR else None
+
+
 def _content(invocation: RawInvocationId, event: EventRecord) -> dict[str, Any]:
     try:
         return msgspec.json.decode(event.content, type=dict[str, Any])

@@ -14,6 +14,7 @@ from restate_node.protocol.partition.effects import (
     StopRun,
     Stored,
 )
+from restate_node.protocol.partition.flow.tree import Phase
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     Stage,
@@ -57,7 +58,7 @@ from restate_node.types.journal import (
     is_repeatable,
 )
 from restate_node.types.targets import TargetKind
-from restate_node.types.wal import Respond
+from restate_node.types.wal import BackingOff, Respond
 
 ANSWER_KEPT_MS = 60_000
 """How long an outcome without retention is kept. An ingress that lost the answer asks again with
@@ -93,6 +94,8 @@ def enqueue(machine: Machine, invocation: RawInvocationId, record: InvocationRec
         machine.put(write_lock(owner, invocation))
         run(machine, invocation, record)
         return
+    if record.target.scope:
+        machine.flow.move(invocation, Phase.LOCKED_OUT)
     number = tables.read_inbox_number(machine.rows, machine.partition.id)
     machine.put(
         tables.write_inbox_number(machine.partition.id, number + 1),
@@ -111,7 +114,27 @@ def enqueue(machine: Machine, invocation: RawInvocationId, record: InvocationRec
 def run(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
-    """Let the leader run the invocation, for the first time or again."""
+    """Run the invocation, for the first time or again. In a scope, it first waits for slots."""
+    if not record.target.scope or record.stage is Stage.INVOKED:
+        return _start(machine, invocation, record)
+    machine.flow.move(invocation, Phase.IN_LINE)
+    if record.has_begun:
+        return update(machine, invocation, record, stage=Stage.READY, awaiting=None)
+    since_ms = record.inboxed_at_ms or machine.now_ms
+    return update(machine, invocation, record, stage=Stage.INBOXED, inboxed_at_ms=since_ms)
+
+
+def start_admitted(machine: Machine) -> None:
+    """Start the invocations that get slots. This is the last step of a record."""
+    for invocation in machine.flow.admit():
+        record = read_invocation(machine.rows, invocation)
+        assert record is not None, "an invocation that waits in a queue exists"
+        _start(machine, invocation, record)
+
+
+def _start(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+) -> InvocationRecord:
     machine.put(write_running(invocation, True))
     machine.effects.append(RunInvocation(invocation, record.run + 1))
     return update(
@@ -129,6 +152,25 @@ def stop(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
 ) -> InvocationRecord:
     """Let the leader stop the run. Reports that are not in the log yet will be dropped."""
+    if record.target.scope:
+        machine.flow.move(invocation, Phase.PAUSED if stage is Stage.PAUSED else Phase.SUSPENDED)
+    return _stop(machine, invocation, record, stage)
+
+
+def back_off(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, backoff: BackingOff
+) -> None:
+    """Free the slots of an invocation in a scope until its next attempt is due."""
+    machine.flow.move(invocation, Phase.BACKING_OFF, backoff.until_ms)
+    ticket = machine.flow.ticket(invocation)
+    ticket.backoff, ticket.commands = backoff, record.commands
+    machine.set_timer(Timer(backoff.until_ms, TimerKind.RETRY, invocation))
+    _stop(machine, invocation, record, Stage.READY)
+
+
+def _stop(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
+) -> InvocationRecord:
     machine.put(write_running(invocation, False))
     machine.effects.append(StopRun(invocation))
     return update(machine, invocation, record, stage=stage, run=record.run + 1, awaiting=None)
@@ -231,6 +273,10 @@ def _keep(
         inbox_number=None,
         waiters=(),
     )
+    if record.target.scope:
+        machine.flow.move(invocation, Phase.FINISHED)
+        if ended.is_forgotten:
+            machine.flow.move(invocation, None)
     if ended.is_forgotten and record.has_begun:
         _clear_workflow(machine, invocation, record)
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
@@ -306,6 +352,8 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_forgotten:
         _clear_workflow(machine, invocation, record)
+        if record.target.scope:
+            machine.flow.move(invocation, None)
 
 
 def _clear_workflow(

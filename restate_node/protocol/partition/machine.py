@@ -17,6 +17,7 @@ from typing import Protocol
 
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Effect, MessageSent, TimerSet
+from restate_node.protocol.partition.flow.scheduler import Scheduler
 from restate_node.protocol.partition.outbox_table import OutboxMessage, write_message
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.protocol.partition.timer_table import Timer, write_timer
@@ -74,7 +75,16 @@ class JournalCodec(Protocol):
 class Machine:
     """The context of one record."""
 
-    __slots__ = ("codec", "effects", "large_values", "messages", "now_ms", "partition", "rows")
+    __slots__ = (
+        "codec",
+        "effects",
+        "large_values",
+        "messages",
+        "now_ms",
+        "partition",
+        "rows",
+        "scheduler",
+    )
 
     def __init__(
         self, partition: Partition, codec: JournalCodec, rows: Transaction, now_ms: int
@@ -87,6 +97,15 @@ class Machine:
         self.messages: deque[tuple[int, Command]] = deque()
         self.large_values = tables.read_large_values(rows, partition.id)
         """Most partitions have none, and need not count holders."""
+        self.scheduler: Scheduler | None = None
+        """None while the record has not touched a scope."""
+
+    @property
+    def flow(self) -> Scheduler:
+        """The scheduler, created at its first use."""
+        if self.scheduler is None:
+            self.scheduler = Scheduler(self.rows, self.now_ms, self.effects)
+        return self.scheduler
 
     def put(self, *mutations: Mutation) -> None:
         """Change rows, and count the holders of large values."""

@@ -26,6 +26,7 @@
     ti | unix ms u64 | kind u8 | invocation | number u32      a timer    (nothing)
     ob | number u64                        a message to another partition OutboxMessage
     sc | …   sn | …                        see `schedule_table`
+    q… | …                                 see `flow.tree` and `flow.rule_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 
@@ -370,17 +371,20 @@ def _text(raw: bytes) -> str:
 
 def all_rows(tables: TableReader) -> Iterator[tuple[bytes, bytes]]:
     """Every row that all replicas have, in key order."""
-    yield from _rows(tables, FIRST_KEY, OWN)
-    yield from _rows(tables, successor(OWN), LAST_KEY)
+    yield from rows_between(tables, FIRST_KEY, OWN)
+    yield from rows_between(tables, successor(OWN), LAST_KEY)
 
 
 def rows_of(tables: TableReader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Rows whose keys begin so, in key order."""
-    return _rows(tables, prefix, successor(prefix))
+    return rows_between(tables, prefix, successor(prefix))
 
 
-def _rows(tables: TableReader, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-    while rows := tables.scan(start, end, rows_max=SCAN_ROWS_MAX):
+def rows_between(
+    tables: TableReader, start: bytes, end: bytes, scan_rows_max: int = SCAN_ROWS_MAX
+) -> Iterator[tuple[bytes, bytes]]:
+    """All rows of `[start, end)`, in key order."""
+    while rows := tables.scan(start, end, rows_max=scan_rows_max):
         yield from rows
         start = rows[-1][0] + b"\x00"
 

@@ -41,6 +41,10 @@ class TimerKind(IntEnum):
     """A large value without holders is deleted; `invocation` is its reference."""
     SCHEDULE = 8
     """The next moment of a schedule, whose address stands for the invocation. Since format 2."""
+    ADMIT = 9
+    """The scheduler of flow control continues. The id is that of a counter, or zero."""
+    RETRY = 10
+    """An invocation in a scope has backed off for long enough."""
 
 
 @dataclass(frozen=True, slots=True)

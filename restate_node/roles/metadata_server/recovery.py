@@ -29,7 +29,7 @@ from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import Put, RequestId, Unconditional, VersionedValue
 from restate_node.types.raft import EntryKind, Members
 from restate_node.wire.logs import decode_logs, encode_logs
-from restate_node.wire.metadata_keys import partition_of_key
+from restate_node.wire.metadata_keys import RULE_BOOK_KEY, partition_of_key
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import (
     decode_epoch_metadata,
@@ -156,6 +156,8 @@ def _renumbered(
         kind, partition = _KIND_OF.get(key), partition_of_key(key)
         if kind is not None:
             return VersionedValue(version, _object(kind, newest, version, members, now_hlc))
+        if key == RULE_BOOK_KEY:
+            return VersionedValue(version, encode_shape({**decode_any(newest), "version": version}))
         if partition is not None:
             return VersionedValue(version, _epoch(newest, partition, version))
     except (CodecError, ValueError):

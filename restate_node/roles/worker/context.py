@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.log import Log
@@ -84,3 +85,7 @@ class WorkerContext:
     """Held while a processor exports and uploads a snapshot."""
     downloading: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(DOWNLOADS_MAX))
     """Held while a processor downloads a snapshot."""
+    rules: RuleStore = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "rules", RuleStore(self.metadata))

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from restate_node.protocol.partition.flow.tree import COUNTER, QUEUE
 from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING, read_invocation
 from restate_node.protocol.partition.journal_table import (
     ENTRY,
@@ -43,6 +44,7 @@ from restate_node.protocol.partition.tables import (
     successor,
 )
 from restate_node.protocol.partition.value_table import large_value_in, pieces_of, size_of, whole
+from restate_node.roles.worker import flow_rows
 from restate_node.roles.worker.invocation_lists import read_listed
 from restate_node.roles.worker.invocation_rows import (
     Values,
@@ -428,6 +430,12 @@ _KINDS: Final = {
         _Kind(sql.SYS_INBOX, INBOX, False, _inbox),
         _Kind(sql.SYS_KEYED_SERVICE_STATUS, LOCK, False, _lock),
         _Kind(sql.SYS_PROMISE, PROMISE, False, _promise, contents=_CONTENTS_OF_PROMISE),
+        _Kind(sql.SYS_VQUEUES, INVOCATION, True, flow_rows.entry_values),
+        _Kind(sql.SYS_VQUEUE_ENTRY_STATUS, INVOCATION, True, flow_rows.entry_values),
+        _Kind(sql.SYS_VQUEUE_META, QUEUE, True, flow_rows.queue_values),
+        _Kind(sql.SYS_SCHEDULER, QUEUE, True, flow_rows.scheduler_values),
+        _Kind(sql.SYS_USER_LIMITS, COUNTER, True, flow_rows.counter_values),
+        _Kind(sql.SYS_LOCKS, LOCK, False, flow_rows.lock_values),
     )
 }
 assert _KINDS.keys() == sql.PARTITION_TABLES.keys(), "a table without rows"

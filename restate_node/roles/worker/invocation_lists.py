@@ -62,6 +62,7 @@ _ORDERS: Final = {
 _OLDEST: Final = frozenset(["created_at", "id"])
 _STATUSES: Final = {
     Stage.INBOXED: frozenset(["pending"]),
+    Stage.READY: frozenset(["ready"]),
     Stage.INVOKED: frozenset(["ready", "running", "backing-off"]),
 }
 """Of sys_invocation; the others are called like their stage."""
@@ -118,7 +119,7 @@ def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> b
 
 
 def _statuses(table: SqlTable, stage: Stage) -> frozenset[str]:
-    stored = frozenset([stage.name.lower()])
+    stored = frozenset([stage.text])
     return _STATUSES.get(stage, stored) if table is SYS_INVOCATION else stored
 
 

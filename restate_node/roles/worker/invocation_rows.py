@@ -18,6 +18,8 @@ import msgspec
 
 from restate_node import RESTATE_VERSION
 from restate_node.protocol.invocation.awaiting import is_runnable
+from restate_node.protocol.partition.flow.scheduler import queue_of
+from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocation_groups import IndexReader
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import (
@@ -25,7 +27,7 @@ from restate_node.protocol.partition.invocation_table import (
     Stage,
     decode_invocation,
 )
-from restate_node.protocol.partition.journal_events import failure_of_pause
+from restate_node.protocol.partition.journal_events import failure_of_pause, last_transient_error
 from restate_node.protocol.partition.lifecycle import arrivals
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.roles.worker.failure_columns import columns_of, columns_of_description
@@ -41,6 +43,7 @@ from restate_node.types.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.journal import AwaitPoint
+from restate_node.types.rules import queue_id_text
 
 Values = Mapping[str, Any]
 Wanted = frozenset[str]
@@ -80,6 +83,8 @@ def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Val
     if record.stage is Stage.PAUSED and wanted & _ATTEMPTS:
         failure = failure_of_pause(view.store, invocation, record)
         values |= {} if failure is None else columns_of_description(failure)
+    if record.target.scope and wanted & _ATTEMPTS:
+        values |= _backoff(view, invocation, record)
     if run is not None and wanted & _ATTEMPTS:
         values |= _attempts(view, run)
     if "status" in wanted:
@@ -139,6 +144,17 @@ def _of_point(read: Callable[[AwaitPoint], Any]) -> Callable[[Any, InvocationRec
     return column
 
 
+def canonical_id(invocation: RawInvocationId, record: InvocationRecord) -> str:
+    """The id, and a number that distinguishes it from earlier invocations with the same id."""
+    return f"{id_text(invocation)}_{record.created_at_ms}"
+
+
+def _queue_id(invocation: RawInvocationId, record: InvocationRecord) -> str | None:
+    if not record.target.scope:
+        return None
+    return queue_id_text(queue_of(invocation, record.target, record.limit_key).id)
+
+
 def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
     match record.origin:
         case Origin.SERVICE if record.caller is not None:
@@ -179,8 +195,9 @@ def _future_json(point: AwaitPoint) -> str:
 _STORED: Final[Mapping[str, Callable[[RawInvocationId, InvocationRecord], Any]]] = {
     "partition_key": lambda i, _: partition_key_of_id(i),
     "id": lambda i, _: id_text(i),
-    "canonical_id": lambda i, _: id_text(i),
-    "status": lambda _, r: r.stage.name.lower(),
+    "canonical_id": canonical_id,
+    "status": lambda _, r: r.stage.text,
+    "vqueue_id": _queue_id,
     "target": lambda _, r: str(r.target),
     "target_service_name": lambda _, r: r.target.service,
     "target_service_key": lambda _, r: r.target.key if r.target.kind.is_keyed else None,
@@ -241,6 +258,16 @@ def status_of_run(run: InvocationRun) -> str:
     if run.attempt is None and run.next_retry_ms is not None:
         return "backing-off"
     return "running" if run.last_start_ms is not None else "ready"
+
+
+def _backoff(view: View, invocation: RawInvocationId, record: InvocationRecord) -> dict[str, Any]:
+    """Of an invocation that freed its slots after a failure; the invoker has forgotten that."""
+    ticket = read_ticket(view.store, invocation)
+    if ticket is None or ticket.backoff is None:
+        return {}
+    failure = last_transient_error(view.store, invocation, record)
+    described: Values = {} if failure is None else columns_of_description(failure)
+    return {**described, "retry_count": ticket.backoff.retry_count, "next_retry_at": ticket.due_ms}
 
 
 def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:

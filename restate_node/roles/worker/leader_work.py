@@ -28,6 +28,7 @@ from restate_node.protocol.partition.effects import (
     Ended,
     MessageSent,
     Operated,
+    RulesApplied,
     RunAgainNow,
     RunInvocation,
     StopRun,
@@ -50,6 +51,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.roles.worker.outbox import Outbox
 from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.rule_feed import RuleFeed
 from restate_node.roles.worker.schedules import Schedules
 from restate_node.roles.worker.submissions import SWEEP_S, Submissions
 from restate_node.roles.worker.term import OnCommitted, Term
@@ -76,6 +78,7 @@ from restate_node.types.invocation_messages import (
 from restate_node.types.invocations import (
     Invocation,
     Outcome,
+    RawInvocationId,
     Success,
     id_text,
     partition_key_of_id,
@@ -85,6 +88,7 @@ from restate_node.types.offsets import Lsn
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
 from restate_node.types.processor_messages import PatchState, Proposed
+from restate_node.types.rules import PauseQueue
 from restate_node.types.schedules import ScheduleChanged
 from restate_node.types.targets import TargetKind
 
@@ -118,6 +122,7 @@ class LeaderWork:
         self.invoker = Invoker(
             store, services, self, context.tasks, context.clock, context.rng, self._observer
         )
+        self.rules = RuleFeed(partition.key_range, store, term, context.rules)
         self._tasks: list[asyncio.Task[None]] = []
         self._patches_waiting = 0
 
@@ -128,6 +133,7 @@ class LeaderWork:
         self._tasks = [
             spawn(kind, f"running invocations of partition {number}", self.invoker.begin()),
             spawn(kind, f"timers of partition {number}", self._timers.run()),
+            spawn(kind, f"rules of partition {number}", self.rules.run()),
             spawn(kind, f"outbox of partition {number}", self._outbox.run()),
             spawn(kind, f"open questions of partition {number}", self._sweep()),
             spawn(kind, f"unknown invocations of partition {number}", self._unknown.run()),
@@ -174,6 +180,8 @@ class LeaderWork:
                     self.invoker.stop(invocation)
                 case RunAgainNow(invocation, run):
                     self.invoker.go_on(invocation, run)
+                case RulesApplied(version):
+                    self.rules.applied.set(version)
                 case Operated():
                     self._submissions.operated(effect)
                 case ScheduleChanged():
@@ -286,6 +294,12 @@ class LeaderWork:
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         self._write(key, wal.Notify(request.invocation, request.signal), reply)
+
+    def pause_queue(self, request: PauseQueue, reply: Reply) -> None:
+        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        key = partition_key_of_id(RawInvocationId(request.queue))
+        self._admit(key)
+        self._write(key, wal.PauseQueue(request.queue, request.is_paused), reply)
 
     def patch_state(self, request: PatchState, reply: Reply) -> None:
         """Answers by `reply`, when it is in the log; raises RpcFailure."""

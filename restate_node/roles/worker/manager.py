@@ -33,6 +33,7 @@ from restate_node.roles.worker.log_trimmer import LedPartition, LogTrimmer
 from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.processor import PartitionProcessor
+from restate_node.roles.worker.rule_feed import poll
 from restate_node.roles.worker.snapshots import remove_leftovers
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
@@ -64,6 +65,7 @@ from restate_node.types.processor_messages import (
     RunMode,
     SnapshotCreated,
 )
+from restate_node.types.rules import PauseQueue, RulesSynced, SyncRules
 from restate_node.types.schedules import ReadSchedules, SubmitScheduleChange
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
@@ -112,6 +114,8 @@ class PartitionManager:
         self._router.on(GetNodeState, self._on_get_node_state)
         self._router.on(PatchState, self._on_patch_state)
         self._router.serve(CreateSnapshot, self._serve_create_snapshot)
+        self._router.serve(SyncRules, self._serve_sync_rules)
+        self._router.on(PauseQueue, self._on_pause_queue)
         self._router.on(SubmitInvocation, self._on_submit)
         self._router.on(SubmitPiece, self._on_piece)
         self._router.on(ReadPiece, self._on_read_piece)
@@ -128,6 +132,7 @@ class PartitionManager:
         tasks = self._context.tasks
         tasks.spawn(TaskKind.WORKER, "partition table of the worker", self._follow_table())
         tasks.spawn(TaskKind.WORKER, "activation of the worker", self._activate())
+        tasks.spawn(TaskKind.WORKER, "rule book of the worker", poll(self._context.rules))
         if self._context.neighbours is not None:
             trimmer = LogTrimmer(self._context, self._context.neighbours, self._led)
             tasks.spawn(TaskKind.WORKER, "log trimmer", trimmer.run())
@@ -186,6 +191,13 @@ class PartitionManager:
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
         return await self._processor(request.partition).create_snapshot(request)
+
+    async def _serve_sync_rules(self, _: Peer, request: SyncRules) -> RulesSynced:
+        await self._processor(request.partition).work.rules.reach(request.version)
+        return RulesSynced()
+
+    def _on_pause_queue(self, _: Peer, request: PauseQueue, reply: Reply) -> None:
+        self._processor(request.partition).work.pause_queue(request, reply)
 
     def _on_submit(self, _: Peer, request: SubmitInvocation, reply: Reply) -> None:
         self._processor(request.partition).work.submit(request, reply)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from restate_node.protocol.partition.commands.values import has_argument
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
+from restate_node.protocol.partition.flow.scheduler import queue_of
+from restate_node.protocol.partition.flow.tree import Phase
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     Stage,
@@ -68,12 +70,16 @@ def begin(
         limit_key=call.limit_key,
     )
     machine.effects.append(Accepted(call.id, call.random_seed, True, call.start_at_ms))
+    if call.target.scope:
+        machine.flow.add(call.id, queue_of(call.id, call.target, call.limit_key))
     if call.start_at_ms is None:
         enqueue(machine, call.id, record)
         return
     # Also if it is due already: a replica must not depend on any clock.
     machine.put(write_invocation(call.id, record.with_(scheduled_at_ms=machine.now_ms)))
     machine.set_timer(Timer(call.start_at_ms, TimerKind.START, call.id))
+    if call.target.scope:
+        machine.flow.move(call.id, Phase.DELAYED, call.start_at_ms)
 
 
 def _write_journal(machine: Machine, call: Invocation, journal: list[JournalRow]) -> None:

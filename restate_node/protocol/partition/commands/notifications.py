@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import assert_never
 
+from restate_node.protocol.partition.commands.flow import retry
 from restate_node.protocol.partition.commands.operate import cancel
 from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value
@@ -80,6 +81,10 @@ def fire_timer(machine: Machine, command: FireTimer) -> None:
     match timer.kind:
         case TimerKind.START:
             _start(machine, timer)
+        case TimerKind.ADMIT:
+            machine.flow.timer_fired(timer)
+        case TimerKind.RETRY:
+            retry(machine, timer)
         case TimerKind.SLEEP:
             kind = MessageType.SLEEP_COMPLETION
             response = Respond(timer.invocation, timer.number, kind, None, timer.life)

@@ -89,7 +89,7 @@ def cancel(
         terminate(machine, invocation, record, CANCELLED)
         return ControlStatus.DONE
     record = notify(machine, invocation, record, signal)
-    if record.stage is Stage.PAUSED:
+    if record.stage in (Stage.PAUSED, Stage.READY):
         run(machine, invocation, record)
     return ControlStatus.ACCEPTED
 
@@ -127,7 +127,7 @@ def _pause(
     match record.stage:
         case Stage.PAUSED:
             return ControlStatus.ALREADY
-        case Stage.INVOKED | Stage.SUSPENDED:
+        case Stage.INVOKED | Stage.SUSPENDED | Stage.READY:
             event = paused_by_hand(machine.rows, invocation, record, machine.now_ms)
             machine.put(write_event(invocation, record.events, event))
             noted = record.with_(events=record.events + 1)

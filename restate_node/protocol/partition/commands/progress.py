@@ -24,6 +24,7 @@ from restate_node.protocol.partition.journal_table import EventRecord, write_ent
 from restate_node.protocol.partition.lifecycle import (
     add_notification,
     arrivals,
+    back_off,
     complete,
     run,
     stop,
@@ -34,6 +35,7 @@ from restate_node.types.invocations import RawInvocationId, Success
 from restate_node.types.journal import Entry, is_notification
 from restate_node.types.wal import (
     AttemptProgress,
+    BackingOff,
     Completed,
     Failed,
     Paused,
@@ -115,6 +117,8 @@ def _end(
             complete(machine, invocation, record, record.outcome or Success(b""))
         case Failed(failure):
             complete(machine, invocation, record, failure)
+        case BackingOff():
+            back_off(machine, invocation, record, end)
         case Paused():
             stop(machine, invocation, record, Stage.PAUSED)
         case Suspended(awaiting, told):

@@ -6,6 +6,7 @@
     /services …                                      rest.services
     /invocations …                                   rest.invocations
     /schedules …                                     rest.schedules
+    /limits/rules /vqueues …                         rest.limits
     /query                                           the handler in `AdminSources`
 
 Tools may put the version of the API that they use before a path: `/v3/deployments`. All supported
@@ -30,6 +31,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
+from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.cluster import (
     ADMIN_API_VERSION_MAX,
@@ -46,6 +48,7 @@ from restate_node.roles.admin.rest.exchange import (
     json_response,
 )
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
+from restate_node.roles.admin.rest.limits import LimitHandlers
 from restate_node.roles.admin.rest.paths import AdminPath, describe
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
@@ -74,6 +77,7 @@ class AdminSources:
     patcher: Patches
     controls: Controls
     page_rule: PageRule
+    flow: FlowControl | None = None
     query: Handler | None = None
     """Answers `POST /query`; None: this node serves no queries."""
     schedules: ScheduleControl | None = None
@@ -140,6 +144,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         *services.paths(),
         *invocations.paths(),
         *(ScheduleRoutes(sources.schedules).paths() if sources.schedules else ()),
+        *LimitHandlers(sources.flow).paths(),
         AdminPath(
             "POST",
             "/query",
@@ -163,10 +168,6 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         AdminPath(
             "DELETE", "/kafka-clusters/{name}", cluster.nothing_here, "Kafka is not supported"
         ),
-        AdminPath("PUT", "/limits/rules", cluster.no_rules, "Rules are not supported"),
-        AdminPath("POST", "/limits/rules/bulk-delete", cluster.no_rules, "Rules are not supported"),
-        AdminPath("POST", "/vqueues/{id}/pause", cluster.no_queues, "There are no such queues"),
-        AdminPath("POST", "/vqueues/{id}/resume", cluster.no_queues, "There are no such queues"),
     ]
 
 

@@ -146,11 +146,3 @@ class ClusterPages:
         raise RequestRefused(
             404, f"there is no {request.url.path[:256]}: Kafka is not supported here"
         )
-
-    async def no_rules(self, _: Request) -> Response:
-        raise RequestRefused(501, "concurrency-limit rules are not supported by this server")
-
-    async def no_queues(self, _: Request) -> Response:
-        raise RequestRefused(
-            501, "virtual queues are not supported by this server: pause invocations"
-        )

@@ -22,7 +22,7 @@ from restate_node.types.durations import parse_duration_ms
 BODY_BYTES_MAX: Final = 10 * 1024 * 1024
 
 Handler = Callable[[Request], Awaitable[Response]]
-Body = TypeVar("Body", bound=msgspec.Struct)
+Body = TypeVar("Body")
 
 
 class ErrorAnswer(msgspec.Struct):

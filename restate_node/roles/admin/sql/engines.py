@@ -14,7 +14,7 @@ from restate_node.roles.admin.liveness import Liveness
 from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
 from restate_node.roles.admin.sql.engine import QueryEngine, QueryLimits, QueryMemory
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
-from restate_node.roles.admin.sql.user_catalog import Registry, UserRows
+from restate_node.roles.admin.sql.user_catalog import ReadRules, Registry, UserRows
 from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.introspection import USER_TABLES
 
@@ -26,9 +26,10 @@ def user_engine(
     registry: Callable[[], Registry],
     memory: QueryMemory,
     limits: QueryLimits | None = None,
+    rules: ReadRules | None = None,
 ) -> QueryEngine:
     """Queries about invocations, state and services; `registry`: what is registered now."""
-    rows = UserRows(PartitionRows(metadata, liveness, fabric, memory.large_rows), registry)
+    rows = UserRows(PartitionRows(metadata, liveness, fabric, memory.large_rows), registry, rules)
     return QueryEngine(USER_TABLES, rows, memory, limits)
 
 

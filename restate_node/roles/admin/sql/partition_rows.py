@@ -14,13 +14,15 @@ from msgspec.structs import replace
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
+from restate_node.protocol.cluster_format import cluster_format
 from restate_node.roles.admin.liveness import Liveness
 from restate_node.roles.admin.sql.partition_scans import open_scan
-from restate_node.roles.admin.sql.sources import Restriction, RowScan, RowsUnavailable
+from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan, RowsUnavailable
 from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.types.data_format import Format
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import GenerationalNodeId, PartitionId
-from restate_node.types.introspection import PARTITION_TABLES, SqlTable
+from restate_node.types.introspection import FLOW_TABLES, PARTITION_TABLES, SqlTable
 from restate_node.types.invocation_messages import Reading, ReadRows, Rows
 
 PAGE_TIMEOUT_S: Final = 5.0
@@ -50,6 +52,8 @@ class PartitionRows:
         partitions = self._metadata.partition_table.value
         if not partitions.partitions:
             raise RowsUnavailable("the cluster is not provisioned yet")
+        if table.name in FLOW_TABLES and cluster_format(self._metadata.nodes.value) < Format.SECOND:
+            return KnownRows([])
         return open_scan(self.page, table, restriction, partitions, self._large_rows.share())
 
     async def page(self, request: ReadRows) -> Rows:

@@ -6,12 +6,31 @@ this module sees only what it shows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final, Protocol
 
-from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan, RowSource
-from restate_node.types.introspection import SYS_DEPLOYMENT, SYS_SERVICE, Source, SqlTable
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.roles.admin.sql.sources import (
+    KnownRows,
+    Missing,
+    Restriction,
+    RowScan,
+    RowSource,
+    RowsUnavailable,
+)
+from restate_node.types.introspection import (
+    SYS_DEPLOYMENT,
+    SYS_RULES,
+    SYS_SERVICE,
+    Source,
+    SqlTable,
+)
+from restate_node.types.rules import Rule, RuleBook
 from restate_node.types.targets import ServiceType
+from restate_node.wire.storage_codec import CodecError
+
+PAGE_RULES_MAX: Final = 1024
 
 
 class RegisteredService(Protocol):
@@ -59,10 +78,41 @@ class Registry(Protocol):
     def deployments(self) -> Mapping[str, RegisteredDeployment]: ...
 
 
+ReadRules = Callable[[], Awaitable[RuleBook]]
+
+
+class RuleRows:
+    """A scan of sys_rules. It asks the metadata store, so a client reads what it has written."""
+
+    missing: Sequence[Missing] = ()
+    is_narrow = False
+
+    def __init__(self, read: ReadRules) -> None:
+        self._read = read
+        self._rest: Iterator[Rule] | None = None
+
+    async def next_rows(self) -> list[list[Any]] | None:
+        if self._rest is None:
+            try:
+                self._rest = iter((await self._read()).rules)
+            except (MetadataError, CodecError) as error:
+                raise RowsUnavailable(f"the rules cannot be read: {error}") from None
+        return [_rule_row(rule) for rule in islice(self._rest, PAGE_RULES_MAX)] or None
+
+    def close(self) -> None:
+        self._rest = iter(())
+
+
 class UserRows:
     """The RowSource of these tables; `registry` gives the newest that this node knows."""
 
-    def __init__(self, partitions: RowSource, registry: Callable[[], Registry]) -> None:
+    def __init__(
+        self,
+        partitions: RowSource,
+        registry: Callable[[], Registry],
+        rules: ReadRules | None = None,
+    ) -> None:
+        self._rules = rules
         self._partitions = partitions
         self._registry = registry
 
@@ -72,8 +122,8 @@ class UserRows:
                 return self._partitions.open(table, restriction)
             case Source.METADATA:
                 return KnownRows(registered_rows(table, self._registry()))
-            case Source.NOTHING:
-                return KnownRows([])
+            case Source.RULE_BOOK:
+                return KnownRows([]) if self._rules is None else RuleRows(self._rules)
 
 
 def registered_rows(table: SqlTable, registry: Registry) -> list[list[Any]]:
@@ -82,6 +132,23 @@ def registered_rows(table: SqlTable, registry: Registry) -> list[list[Any]]:
         return [_deployment_row(deployment) for deployment in registry.deployments.values()]
     assert table is SYS_SERVICE, f"{table.name} is not about what is registered"
     return _service_rows(registry)
+
+
+def _rule_row(rule: Rule) -> list[Any]:
+    rate = rule.limits.rate
+    return SYS_RULES.row(
+        {
+            "pattern": rule.pattern,
+            "concurrency": rule.limits.concurrency,
+            "description": rule.description,
+            "disabled": rule.disabled,
+            "version": rule.version,
+            "last_modified": rule.modified_at_ms,
+            "rate_count": rate and rate.count,
+            "rate_per": rate and rate.per,
+            "rate_burst": rate and rate.burst,
+        }
+    )
 
 
 def _deployment_row(deployment: RegisteredDeployment) -> list[Any]:

@@ -13,6 +13,7 @@ Drives `protocol.invocation.retry`.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterator
 from functools import partial
 from random import Random
@@ -30,11 +31,13 @@ from restate_node.protocol.invocation.retry import (
 )
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Stored
+from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     Stage,
     read_invocation,
 )
+from restate_node.protocol.partition.journal_events import last_transient_error
 from restate_node.protocol.partition.journal_table import (
     peek_entry,
     read_journal,
@@ -44,7 +47,7 @@ from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.value_table import size_of
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.context import RunLog, Services
-from restate_node.roles.worker.invoker.events import paused, transient_error
+from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.roles.worker.observer import InvocationObserver
@@ -62,13 +65,23 @@ from restate_node.types.attempts import (
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.large_values import Piece
 from restate_node.types.schema import ResolvedHandler
-from restate_node.types.wal import AttemptProgress, Failed, JournalEvent, Paused, RunEnd, SendingRun
+from restate_node.types.wal import (
+    AttemptProgress,
+    BackingOff,
+    Failed,
+    JournalEvent,
+    Paused,
+    RunEnd,
+    SendingRun,
+)
 from restate_node.wire.service_commands import input_headers
 
 logger = structlog.get_logger(__name__)
 
 HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
+SLOT_KEPT_MS_MAX: Final = 1500
+"""For a longer pause between attempts, an invocation in a scope frees its slots."""
 TRACE_HEADERS: Final = ("traceparent", "tracestate")
 HEADERS_SEARCHED_BYTES: Final = 16 * 1024
 """Of an input, which begins with its headers."""
@@ -188,6 +201,8 @@ class InvocationRun:
     async def _try(self) -> Reported | AttemptFailure:
         record = self._record()
         began_s = self._observer.attempt_began()
+        if record.target.scope and not self.retry_count:
+            self._continue_counts(record)
         place = self._place(record)
         if isinstance(place, AttemptFailure):
             return place
@@ -217,6 +232,13 @@ class InvocationRun:
         if attempt.has_reported:
             self.failures = 0
         return result
+
+    def _continue_counts(self, record: InvocationRecord) -> None:
+        """The run before this one may have ended only to free its slots."""
+        ticket = read_ticket(self._store, self.invocation)
+        if ticket is not None and (backoff := ticket.backoff) is not None:
+            self.retry_count = backoff.retry_count
+            self.failures = backoff.failures if ticket.commands == record.commands else 0
 
     def _record(self) -> InvocationRecord:
         record = read_invocation(self._store, self.invocation)
@@ -300,7 +322,7 @@ class InvocationRun:
     # ------------------------------------------------------------ failures
 
     def _end_after(self, failure: AttemptFailure) -> bool:
-        """Note the failure; True when it was the last."""
+        """Note the failure; True when it ends the run."""
         self.failures += 1
         self.retry_count += 1
         events = self._events(failure)
@@ -319,6 +341,9 @@ class InvocationRun:
             then=_shown(step),
         )
         match step:
+            case RetryAfter(delay_ms) if target.scope and delay_ms > SLOT_KEPT_MS_MAX:
+                until_ms = min(self._clock.unix_ms() + delay_ms, sys.maxsize)
+                self._note(events, BackingOff(until_ms, self.retry_count, self.failures))
             case RetryAfter(delay_ms):
                 self.next_retry_ms = self._clock.unix_ms() + delay_ms
                 if events:
@@ -335,6 +360,9 @@ class InvocationRun:
         """One event for failures of a kind in a row, not one for each."""
         last = self.last_failure
         is_same = last is not None and (last.code, last.message) == (failure.code, failure.message)
+        if last is None and self.retry_count > 1:  # The last failure ended the run before this one.
+            noted = last_transient_error(self._store, self.invocation, self._record()) or {}
+            is_same = describe_failure(failure).items() <= noted.items()
         return () if is_same else (transient_error(failure),)
 
     def _note(self, events: tuple[JournalEvent, ...], end: RunEnd | None) -> None:

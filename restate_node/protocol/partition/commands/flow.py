@@ -1,0 +1,22 @@
+"""Commands of flow control: rules change, and a pause between two attempts ends."""
+
+from __future__ import annotations
+
+from restate_node.protocol.partition.flow.rule_table import write_rule
+from restate_node.protocol.partition.flow.tree import Phase, read_ticket
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.timer_table import Timer
+from restate_node.types.wal import ChangeRules
+
+
+def change_rules(machine: Machine, command: ChangeRules) -> None:
+    """Store the rules. A lower limit holds from this record on, and interrupts no invocation."""
+    machine.put(*(write_rule(pattern, limits) for pattern, limits in command.changes))
+    machine.flow.rules_changed(command.version, has_changes=bool(command.changes))
+
+
+def retry(machine: Machine, timer: Timer) -> None:
+    """Put the invocation in line again, unless an operator has ended its pause before."""
+    ticket = read_ticket(machine.rows, timer.invocation)
+    if ticket is not None and (ticket.phase, ticket.due_ms) == (Phase.BACKING_OFF, timer.at_ms):
+        machine.flow.move(timer.invocation, Phase.IN_LINE)

@@ -1,0 +1,85 @@
+"""Why an invocation waits, for SQL and for `restatectl why invocation`. Only reads rows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from restate_node.protocol.partition.flow.rule_table import Match, find_rule
+from restate_node.protocol.partition.flow.tree import TICKET, Counter, Phase, Queue, Ticket, Tree
+from restate_node.protocol.partition.invocation_table import InvocationRecord, Stage
+from restate_node.protocol.partition.lifecycle import owner_of
+from restate_node.protocol.partition.queue_table import read_lock
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.types.invocations import RawInvocationId, id_text
+from restate_node.types.rules import queue_id_text
+
+
+@dataclass(frozen=True, slots=True)
+class Bottleneck:
+    """A counter without a free slot or without a token, and its rule."""
+
+    counter: Counter
+    rule: Match
+
+    @property
+    def is_full(self) -> bool:
+        return self.counter.is_full(self.rule.limits)
+
+    def __str__(self) -> str:
+        name, limits = "/".join(self.counter.path), self.rule.limits
+        if self.is_full or limits.rate is None:
+            return f"limit `{name}`: {self.counter.running} of {limits.concurrency} run"
+        return f"rate limit `{name}`: {limits.rate.count} per {limits.rate.per}"
+
+
+def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
+    """The highest level that lets nothing of the queue start."""
+    for counter in Tree(tables).counters(queue):
+        rule = find_rule(tables, counter.path)
+        if counter.is_full(rule.limits) or (counter.is_throttled and rule.limits.rate):
+            return Bottleneck(counter, rule)
+    return None
+
+
+def waits_for(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> str | None:
+    """The words that follow "waits for". None if the invocation runs or has ended."""
+    match record.stage:
+        case Stage.SCHEDULED:
+            return "its start time"
+        case Stage.SUSPENDED:
+            return "a timer, a call or a signal"
+        case Stage.PAUSED:
+            return "an operator to resume it"
+        case Stage.INBOXED if record.inbox_number is not None:
+            owner = owner_of(invocation, record)
+            holder = read_lock(tables, owner)
+            assert holder is not None, "an inbox is empty while its key is free"
+            return f"object `{owner.service}/{owner.key}`: {id_text(holder)} holds it"
+        case Stage.INBOXED | Stage.READY:
+            return _in_queue(tables, invocation)
+        case Stage.INVOKED | Stage.COMPLETED:
+            return None
+
+
+def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
+    tree = Tree(tables)
+    ticket = tree.get(Ticket, TICKET + invocation)
+    if ticket.phase is Phase.BACKING_OFF:
+        return "its next attempt"
+    queue = tree.get(Queue, ticket.queue)
+    if queue.is_paused:
+        cause = f"paused queue {queue_id_text(queue.id)}"
+    else:
+        cause = bottleneck_of(tables, queue) or "its turn"
+    return f"{cause}, {_ahead(tree, queue, ticket)} before it"
+
+
+def _ahead(tree: Tree, queue: Queue, ticket: Ticket) -> str:
+    """Counted by the numbers of tickets. If some have left the middle, only a bound is known."""
+    assert queue.first is not None and queue.last is not None, "the ticket is in this line"
+    others = queue.tallies[Phase.IN_LINE].size - 1
+    most = min(others, ticket.number - tree.get(Ticket, queue.first).number)
+    fewest = max(0, others - (tree.get(Ticket, queue.last).number - ticket.number))
+    return str(most) if most == fewest else f"at most {most}"

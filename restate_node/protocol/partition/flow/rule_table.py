@@ -1,0 +1,62 @@
+"""Rows of the rules that a partition applies: the enabled ones that can match its scopes.
+
+    qr | pattern        Limits
+
+The leader copies them from the rule book through the log (`roles.worker.rule_feed`), so all
+replicas change a limit at the same record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from restate_node.protocol.partition.tables import (
+    KIND_BYTES,
+    CorruptTable,
+    Mutation,
+    TableReader,
+    rows_of,
+)
+from restate_node.protocol.rule_book import patterns_for
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.rules import Limits
+
+RULE: Final = b"qr"
+
+_decoder = msgspec.msgpack.Decoder(Limits)
+
+
+class Match(NamedTuple):
+    """The rule that applies to a counter. Without one, the counter is unlimited."""
+
+    pattern: str | None = None
+    limits: Limits = Limits()
+
+
+def find_rule(tables: TableReader, path: Sequence[str]) -> Match:
+    """The most specific rule for a scope and levels of a limit key; at most eight reads."""
+    for pattern in patterns_for(path):
+        if (raw := tables.get(RULE + pattern.encode())) is not None:
+            return Match(pattern, _decode(raw))
+    return Match()
+
+
+def all_rules(tables: TableReader) -> Iterator[tuple[str, Limits]]:
+    """Patterns with their limits."""
+    return ((key[KIND_BYTES:].decode(), _decode(raw)) for key, raw in rows_of(tables, RULE))
+
+
+def write_rule(pattern: str, limits: Limits | None) -> Mutation:
+    """Set a rule, or delete it with None."""
+    value = None if limits is None else msgspec.msgpack.encode(limits)
+    return Mutation(RULE + pattern.encode(), value)
+
+
+def _decode(raw: bytes) -> Limits:
+    try:
+        return _decoder.decode(raw)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"malformed rule: {error}") from None

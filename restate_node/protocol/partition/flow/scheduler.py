@@ -1,0 +1,280 @@
+"""Decides which waiting invocation of a scope starts next: round robin on each level of a `tree`.
+
+    a ticket   is in the line of its queue     while it waits for slots
+    a queue    is in the line of its counter   while its own line is not empty, unless it is paused
+    a counter  is in the line of its parent    while its own line is not empty, and it has room
+
+So the first rows of the lines lead from the root to an invocation that may start. Each row on that
+path then goes to the end of its line. No step looks at a row that has to wait.
+
+A scope lives on one partition and all of this is rows, so limits hold across leaders (F1, F2), and
+each invocation keeps its place (F3). One record takes at most `STEPS_MAX` steps; a timer continues.
+
+Only records of the scheduler's timers hand out tokens of rate limits. Other records may have waited
+in an outbox or for the log. Many of them then arrive at once, with times that are far apart.
+
+`lifecycle` reports each change of phase, and starts the invocations that `admit` returns.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from restate_node.protocol.partition.effects import Effect, RulesApplied, TimerSet
+from restate_node.protocol.partition.flow.rule_table import find_rule
+from restate_node.protocol.partition.flow.token_bucket import SLACK_MS, TokenBucket
+from restate_node.protocol.partition.flow.tree import (
+    COUNTER,
+    QUEUE,
+    ROOT,
+    TICKET,
+    Counter,
+    Phase,
+    Queue,
+    Root,
+    Row,
+    Tally,
+    Ticket,
+    Tree,
+    due_key,
+    row_id,
+)
+from restate_node.protocol.partition.tables import Mutation, rows_between, successor
+from restate_node.protocol.partition.timer_table import Timer, TimerKind, without_timer, write_timer
+from restate_node.protocol.partition.transaction import Transaction
+from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, partition_key_of_id
+from restate_node.types.rules import Limits
+from restate_node.types.scopes import levels_of
+from restate_node.types.targets import Target
+
+STEPS_MAX: Final = 32
+"""Starts in one record, and also counters that it reviews. All replicas MUST use the same value."""
+TICK_MS: Final = SLACK_MS // 2
+"""The shortest time between two timers of a counter. Higher rates start several at once."""
+
+_ROOT_ID: Final = RawInvocationId(bytes(RAW_ID_BYTES))
+_TIMER_NUMBERS: Final = 1 << 32
+
+
+def queue_of(invocation: RawInvocationId, target: Target, limit_key: str | None) -> Queue:
+    """The queue of an invocation with a scope, as an empty one."""
+    assert target.scope, "only invocations in a scope have a queue"
+    path = (target.scope, *levels_of(limit_key))
+    object_key = target.key if target.kind.is_exclusive else None
+    lock = () if object_key is None else (object_key,)
+    identity = row_id(partition_key_of_id(invocation), "/".join(path), target.service, *lock)
+    return Queue(QUEUE + identity, path=path, service=target.service, object_key=object_key)
+
+
+class Scheduler:
+    """The work of one record. `admit` ends it, and writes the rows."""
+
+    def __init__(self, rows: Transaction, now_ms: int, effects: list[Effect]) -> None:
+        self._rows = rows
+        self._now_ms = now_ms
+        self._effects = effects
+        self._tree = Tree(rows)
+        self._root = self._tree.ensure(Root(ROOT))
+        self._rules: dict[bytes, Limits] = {}
+        self._is_timer = False
+
+    # ------------------------------------------------------------ events
+
+    def add(self, invocation: RawInvocationId, empty: Queue) -> None:
+        """Give a new invocation a ticket. The caller MUST `move` it next."""
+        empty.created_at_ms = self._now_ms
+        self._tree.ensure(empty).enqueued_at_ms = self._now_ms
+        self._tree.ensure(Ticket(TICKET + invocation)).queue = empty.key
+
+    def ticket(self, invocation: RawInvocationId) -> Ticket:
+        """The ticket of an invocation that was added."""
+        return self._tree.get(Ticket, TICKET + invocation)
+
+    def move(
+        self, invocation: RawInvocationId, phase: Phase | None, due_ms: int | None = None
+    ) -> None:
+        """Change the phase of an invocation. None removes its ticket."""
+        ticket = self.ticket(invocation)
+        former = ticket.phase
+        if phase is former:
+            return
+        queue = self._tree.get(Queue, ticket.queue)
+        _tally(queue, ticket, phase, self._now_ms)
+        self._set_due(ticket, due_ms)
+        ticket.phase = phase
+        if phase not in (Phase.IN_LINE, Phase.RUNNING):
+            ticket.backoff = None
+        if phase is Phase.IN_LINE:
+            ticket.number = queue.tallies[phase].entered
+        self._tree.set_in_line(queue, ticket, phase is Phase.IN_LINE)
+        self._update_queue(queue, slots=(phase is Phase.RUNNING) - (former is Phase.RUNNING))
+
+    def pause(self, queue_id: bytes, is_paused: bool) -> None:
+        """Pause or resume a queue, if it exists."""
+        if (queue := self._tree.find(Queue, QUEUE + queue_id)) is not None:
+            queue.is_paused = is_paused
+            self._update_queue(queue)
+
+    def rules_changed(self, version: int | None, *, has_changes: bool) -> None:
+        """Review all counters from now on, because some may have room again."""
+        if version is not None:
+            self._root.rules_version = version
+            self._effects.append(RulesApplied(version))
+        if has_changes:
+            self._root.review_from = COUNTER
+
+    def timer_fired(self, timer: Timer) -> None:
+        """Continue with a counter that has a token again, or with the work that was left."""
+        self._is_timer = True
+        if timer.invocation != _ROOT_ID:
+            counter = self._tree.get(Counter, COUNTER + timer.invocation)
+            counter.timer_ms = None
+            self._update(self._tree.counters(counter))
+            return
+        self._root.has_timer = False
+        if self._root.review_from is not None:
+            self._review(self._root.review_from)
+
+    def admit(self) -> list[RawInvocationId]:
+        """Give out free slots. The caller MUST start the invocations that got them."""
+        root, admitted = self._root, list[RawInvocationId]()
+        for _ in range(STEPS_MAX):
+            if root.first is None:
+                break
+            counters, queue, ticket = self._first_in_line()
+            if not self._is_timer and any(self._limits(counter).rate for counter in counters):
+                break
+            self._update(counters)  # A limit may be lower than when they got in line.
+            if all(counter.is_in_line for counter in counters):
+                self._start(counters, queue, ticket)
+                admitted.append(ticket.id)
+        if not root.has_timer and (root.first or root.review_from):
+            root.has_timer, root.timer_number = True, (root.timer_number + 1) % _TIMER_NUMBERS
+            self._set_timer(Timer(self._now_ms, TimerKind.ADMIT, _ROOT_ID, root.timer_number))
+        self._rows.put(self._tree.mutations())
+        return admitted
+
+    # ------------------------------------------------------------ lines
+
+    def _first_in_line(self) -> tuple[list[Counter], Queue, Ticket]:
+        counters: list[Counter] = []
+        row = self._first_of(self._root)
+        while isinstance(row, Counter):
+            counters.append(row)
+            row = self._first_of(row)
+        ticket = self._first_of(row)
+        assert isinstance(row, Queue), "below the counters is a queue"
+        assert isinstance(ticket, Ticket), "below a queue are tickets"
+        return counters, row, ticket
+
+    def _first_of(self, parent: Row) -> Row:
+        assert parent.first is not None, "the line of a row in line is not empty"
+        return self._tree.get(Row, parent.first)
+
+    def _start(self, counters: list[Counter], queue: Queue, ticket: Ticket) -> None:
+        for counter in counters:
+            if (rate := self._limits(counter).rate) is not None:
+                counter.bucket = (counter.bucket or TokenBucket(rate)).take(self._now_ms)
+        self.move(ticket.id, Phase.RUNNING)
+        for parent, row in zip((self._root, *counters), (*counters, queue), strict=True):
+            if row.behind is not None:
+                self._tree.set_in_line(parent, row, False)
+                self._tree.set_in_line(parent, row, True)
+
+    def _update_queue(self, queue: Queue, slots: int = 0) -> None:
+        """Put a queue in line or take it out, and count the slots that it has taken or freed."""
+        is_waiting = queue.first is not None and not queue.is_paused
+        if is_waiting == queue.is_in_line and not slots:
+            return
+        counters = self._tree.counters(queue)
+        for counter in counters:
+            counter.running += slots
+            counter.waiting_queues += is_waiting - queue.is_in_line
+        self._tree.set_in_line(counters[-1], queue, is_waiting)
+        self._update(counters)
+
+    def _update(self, counters: list[Counter]) -> None:
+        """Put the counters of a path in line or take them out, from the bottom up."""
+        parents = (self._root, *counters[:-1])
+        for parent, counter in zip(reversed(parents), reversed(counters), strict=True):
+            if self._is_timer:
+                self._refill(counter)
+            can_start = counter.first is not None and self._has_room(counter)
+            self._tree.set_in_line(parent, counter, can_start)
+
+    def _review(self, start: bytes) -> None:
+        following = rows_between(self._rows, start, successor(COUNTER), STEPS_MAX)
+        rows = list(islice(following, STEPS_MAX))
+        for key, _ in rows:
+            self._update(self._tree.counters(self._tree.get(Counter, key)))
+        self._root.review_from = rows[-1][0] + b"\x00" if len(rows) == STEPS_MAX else None
+
+    # ------------------------------------------------------------ limits
+
+    def _limits(self, counter: Counter) -> Limits:
+        if counter.key not in self._rules:
+            self._rules[counter.key] = find_rule(self._rows, counter.path).limits
+        return self._rules[counter.key]
+
+    def _has_room(self, counter: Counter) -> bool:
+        return not counter.is_throttled and not counter.is_full(self._limits(counter))
+
+    def _refill(self, counter: Counter) -> None:
+        """Bring the bucket up to date. Set a timer for the next token, or to drop a full bucket."""
+        rate, bucket, now_ms = self._limits(counter).rate, counter.bucket, self._now_ms
+        if rate is None or bucket is None or bucket.full_at_ms <= now_ms:
+            counter.bucket, counter.is_throttled = None, False
+            self._wake_at(counter, None)
+            return
+        bucket = counter.bucket = bucket.with_rate(rate, now_ms)
+        counter.is_throttled = bucket.token_at_ms > now_ms
+        next_ms = bucket.token_at_ms if counter.is_throttled else bucket.full_at_ms
+        next_ms = max(next_ms, now_ms + TICK_MS)
+        if counter.timer_ms is None or next_ms < counter.timer_ms:
+            self._wake_at(counter, next_ms)
+
+    # ------------------------------------------------------------ times
+
+    def _wake_at(self, counter: Counter, at_ms: int | None) -> None:
+        """Replace the timer of a counter."""
+        if counter.timer_ms is not None:
+            former = Timer(counter.timer_ms, TimerKind.ADMIT, counter.id)
+            self._rows.put([without_timer(former.key)])
+        if at_ms is not None:
+            self._set_timer(Timer(at_ms, TimerKind.ADMIT, counter.id))
+        counter.timer_ms = at_ms
+
+    def _set_timer(self, timer: Timer) -> None:
+        self._rows.put([write_timer(timer)])
+        self._effects.append(TimerSet(timer.at_ms))
+
+    def _set_due(self, ticket: Ticket, due_ms: int | None) -> None:
+        if ticket.due_ms is not None:
+            self._rows.put([Mutation(due_key(ticket, ticket.due_ms), None)])
+        if due_ms is not None:
+            self._rows.put([Mutation(due_key(ticket, due_ms), b"")])
+        ticket.due_ms = due_ms
+
+
+def _tally(queue: Queue, ticket: Ticket, phase: Phase | None, now_ms: int) -> None:
+    """Count that a ticket leaves its phase for another."""
+    if ticket.phase is not None:
+        spent_ms = max(0, now_ms - ticket.tallies[ticket.phase].entered_at_ms)
+        for tally in (queue.tallies[ticket.phase], ticket.tallies[ticket.phase]):
+            tally.left += 1
+            tally.spent_ms += spent_ms
+            tally.last_spent_ms = spent_ms
+    if phase is None:
+        ticket.tallies = {}  # The same record may use its id again.
+        return
+    age_ms = sum([t.spent_ms for past, t in ticket.tallies.items() if past is not Phase.DELAYED])
+    if phase is Phase.RUNNING and phase not in ticket.tallies:
+        queue.started, queue.started_at_ms = queue.started + 1, now_ms
+        queue.waited_to_start_ms += age_ms
+    elif phase is Phase.FINISHED:
+        queue.end_to_end_ms += age_ms
+    for tallies in (queue.tallies, ticket.tallies):
+        tally = tallies.setdefault(phase, Tally())
+        tally.entered += 1
+        tally.entered_at_ms = now_ms

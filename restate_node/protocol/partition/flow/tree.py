@@ -1,0 +1,279 @@
+"""Rows of flow control. They form a tree, in which each row has a line of children.
+
+    qt                    Root       the partition
+    qc | id               Counter    └─ stripe ─ stripe/tenant-7 ─ …    up to three levels
+    qq | id               Queue                  └─ Payments
+    qe | invocation       Ticket                    └─ inv A ⇄ inv B ⇄ inv C
+
+    qd | queue id | unix ms u64 | invocation         a ticket that waits for a time
+
+An id is partition key u64 | digest of the names (16 bytes). A line is a doubly linked list of rows.
+To join or leave it takes a few reads by key and no scan, so the cost depends neither on its length
+nor on the deleted rows that the store still has. Invocations without a scope have no rows here.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final, TypeVar
+
+import msgspec
+
+from restate_node.protocol.partition.flow.token_bucket import TokenBucket
+from restate_node.protocol.partition.tables import (
+    KIND_BYTES,
+    CorruptTable,
+    Mutation,
+    TableReader,
+    successor,
+)
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, raw_id
+from restate_node.types.rules import Limits
+from restate_node.types.textual_ids import digest_of
+from restate_node.types.wal import BackingOff
+
+ROOT: Final = b"qt"
+COUNTER: Final = b"qc"
+QUEUE: Final = b"qq"
+TICKET: Final = b"qe"
+DUE: Final = b"qd"
+
+_TIME_MAX: Final = (1 << 63) - 1
+
+
+class Phase(IntEnum):
+    """Where an invocation stands. The numbers are stored in rows, so they never change."""
+
+    DELAYED = 0
+    LOCKED_OUT = 1
+    """Another invocation holds the key of its object."""
+    IN_LINE = 2
+    RUNNING = 3
+    """Only in this phase it holds slots."""
+    BACKING_OFF = 4
+    SUSPENDED = 5
+    PAUSED = 6
+    FINISHED = 7
+
+
+class Tally(msgspec.Struct, array_like=True, gc=False):
+    """Statistics of one phase, for SQL."""
+
+    entered: int = 0
+    left: int = 0
+    entered_at_ms: int = 0
+    spent_ms: int = 0
+    last_spent_ms: int = 0
+
+    @property
+    def size(self) -> int:
+        return self.entered - self.left
+
+    @property
+    def mean_ms(self) -> int:
+        return self.spent_ms // max(1, self.left)
+
+
+class Row(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """The links of a row: to its neighbours in the line of its parent, and to its own line."""
+
+    key: bytes
+    is_in_line: bool = False
+    before: bytes | None = None
+    behind: bytes | None = None
+    first: bytes | None = None
+    last: bytes | None = None
+
+    @property
+    def id(self) -> RawInvocationId:
+        return RawInvocationId(self.key[KIND_BYTES:])
+
+    @property
+    def is_needed(self) -> bool:
+        """A row that is not needed is deleted."""
+        return True
+
+
+class Root(Row):
+    """Its line has the scopes in which an invocation can start."""
+
+    rules_version: int = 0
+    review_from: bytes | None = None
+    """After a change of rules: the key of the next counter to compare with its rule."""
+    has_timer: bool = False
+    timer_number: int = 0
+    """Makes each timer unique, because a leader does not propose the same one twice in a row."""
+
+
+class Counter(Row):
+    """The use of a scope, or of one level of a limit key."""
+
+    path: tuple[str, ...] = ()
+    running: int = 0
+    waiting_queues: int = 0
+    """On all levels below it."""
+    bucket: TokenBucket | None = None
+    """None if it has no rate limit, or all its tokens."""
+    is_throttled: bool = False
+    timer_ms: int | None = None
+
+    @property
+    def is_needed(self) -> bool:
+        return bool(self.running or self.waiting_queues or self.bucket)
+
+    def is_full(self, limits: Limits) -> bool:
+        """Whether it has no free slot."""
+        return limits.concurrency is not None and self.running >= limits.concurrency
+
+
+class Queue(Row):
+    """The invocations of one scope, limit key and service; for exclusive handlers, of one key."""
+
+    path: tuple[str, ...] = ()
+    service: str = ""
+    object_key: str | None = None
+    created_at_ms: int = 0
+    is_paused: bool = False
+    tallies: dict[Phase, Tally] = {}
+    enqueued_at_ms: int = 0
+    started: int = 0
+    """How many invocations have had their first run."""
+    started_at_ms: int | None = None
+    waited_to_start_ms: int = 0
+    """The sum over these."""
+    end_to_end_ms: int = 0
+    """The sum over those that have finished."""
+
+    @property
+    def is_needed(self) -> bool:
+        return self.is_paused or any(tally.size for tally in self.tallies.values())
+
+
+class Ticket(Row):
+    """An invocation in its queue, until it is forgotten."""
+
+    queue: bytes = b""
+    phase: Phase | None = None
+    number: int = 0
+    """Rises along the line."""
+    due_ms: int | None = None
+    """Until when it is delayed or backs off."""
+    tallies: dict[Phase, Tally] = {}
+    backoff: BackingOff | None = None
+    """If the last run ended so. The run that follows continues its counts."""
+    commands: int = 0
+    """In the journal at that time. With more, the invocation has made progress since."""
+
+    @property
+    def is_needed(self) -> bool:
+        return self.phase is not None
+
+
+R = TypeVar("R", bound=Row)
+
+_encode = msgspec.msgpack.Encoder().encode
+_DECODERS: Final = {
+    ROOT: msgspec.msgpack.Decoder(Root),
+    COUNTER: msgspec.msgpack.Decoder(Counter),
+    QUEUE: msgspec.msgpack.Decoder(Queue),
+    TICKET: msgspec.msgpack.Decoder(Ticket),
+}
+
+
+class Tree:
+    """A unit of work: reads each row once, lets the caller change it, and lists what changed."""
+
+    def __init__(self, tables: TableReader) -> None:
+        self._tables = tables
+        self._rows: dict[bytes, Row] = {}
+        self._stored: dict[bytes, bytes] = {}
+
+    def find(self, kind: type[R], key: bytes) -> R | None:
+        """The row with this key, if there is one. Raises CorruptTable."""
+        row = self._rows.get(key)
+        if row is None:
+            raw = self._tables.get(key)
+            if raw is None:
+                return None
+            try:
+                row = _DECODERS[key[:KIND_BYTES]].decode(raw)
+            except UNDECODABLE as error:
+                raise CorruptTable(f"malformed row {key.hex()} of a queue: {error}") from None
+            self._rows[key], self._stored[key] = row, raw
+        assert isinstance(row, kind), f"{key.hex()} is no {kind.__name__}"
+        return row
+
+    def get(self, kind: type[R], key: bytes) -> R:
+        """A row that another one refers to. Raises CorruptTable."""
+        row = self.find(kind, key)
+        if row is None:
+            raise CorruptTable(f"row {key.hex()} of a queue is missing")
+        return row
+
+    def ensure(self, new: R) -> R:
+        """The row with the key of `new`. If there is none, `new` is added."""
+        row = self._rows[new.key] = self.find(type(new), new.key) or new
+        return row
+
+    def counters(self, below: Counter | Queue) -> list[Counter]:
+        """The counters on the path of a row, from its scope down."""
+        partition_key = int.from_bytes(below.id[:8], "big")
+        paths = [below.path[: depth + 1] for depth in range(len(below.path))]
+        return [self.ensure(Counter(COUNTER + row_id(partition_key, *p), path=p)) for p in paths]
+
+    def set_in_line(self, parent: Row, row: Row, is_in_line: bool) -> None:
+        """Join the line of the parent at its end, or leave it. A row in line keeps its place."""
+        if row.is_in_line == is_in_line:
+            return
+        row.is_in_line = is_in_line
+        if is_in_line:
+            self._link(parent, parent.last, row.key)
+            self._link(parent, row.key, None)
+        else:
+            self._link(parent, row.before, row.behind)
+            row.before = row.behind = None
+
+    def _link(self, parent: Row, before: bytes | None, behind: bytes | None) -> None:
+        """Make two rows neighbours. None stands for an end of the line."""
+        if before is None:
+            parent.first = behind
+        else:
+            self.get(Row, before).behind = behind
+        if behind is None:
+            parent.last = before
+        else:
+            self.get(Row, behind).before = before
+
+    def mutations(self) -> list[Mutation]:
+        """What to write."""
+        rows = ((key, _encode(row) if row.is_needed else None) for key, row in self._rows.items())
+        return [Mutation(key, raw) for key, raw in rows if raw != self._stored.get(key)]
+
+
+def row_id(partition_key: int, *names: str) -> bytes:
+    """The id of a counter or queue. Only the last name may contain a comma."""
+    return raw_id(partition_key, digest_of(*[name.encode() for name in names]))
+
+
+def read_ticket(tables: TableReader, invocation: RawInvocationId) -> Ticket | None:
+    """None for an invocation without a scope."""
+    return Tree(tables).find(Ticket, TICKET + invocation)
+
+
+def read_rules_version(tables: TableReader) -> int:
+    """The version of the rule book that the partition applies."""
+    return Tree(tables).ensure(Root(ROOT)).rules_version
+
+
+def due_key(ticket: Ticket, due_ms: int) -> bytes:
+    """The row that lists a ticket by its time."""
+    time = min(max(due_ms, 0), _TIME_MAX).to_bytes(8, "big")
+    return DUE + ticket.queue[KIND_BYTES:] + time + ticket.id
+
+
+def first_due(tables: TableReader, queue: Queue) -> RawInvocationId | None:
+    """The invocation of the queue whose time comes first."""
+    for key, _ in tables.scan(DUE + queue.id, successor(DUE + queue.id), rows_max=1):
+        return RawInvocationId(key[-RAW_ID_BYTES:])
+    return None

@@ -1,0 +1,85 @@
+"""Changes rules and pauses queues, for the admin API and for tests of users.
+
+    change ─▶ metadata store ─▶ SyncRules to all leaders ─▶ answer
+
+So a call that is sent after the answer meets the new rule. A partition without a leader does not
+fail the change: its next leader finds the rule in the store. Drives `protocol.rule_book`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+import structlog
+
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.rule_store import RuleStore
+from restate_node.protocol.cluster_format import cluster_format
+from restate_node.protocol.rule_book import DeleteRule, PutRule, delete_rules, put_rules
+from restate_node.runtime.ports import Clock
+from restate_node.types.data_format import Format
+from restate_node.types.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.partitions import Partition
+from restate_node.types.processor_messages import Proposed
+from restate_node.types.rules import PauseQueue, Rule, RuleBook, RulesSynced, SyncRules
+
+logger = structlog.get_logger(__name__)
+
+SYNC_S_MAX: Final = 10.0
+
+Result = TypeVar("Result")
+
+
+class NotUpgraded(Exception):
+    """A node of the cluster does not know flow control. Nothing was changed."""
+
+
+class FlowControl:
+    """All methods raise NotUpgraded. Changes of rules also raise MetadataError and CodecError."""
+
+    def __init__(
+        self, rules: RuleStore, metadata: MetadataCache, calls: PartitionCalls, clock: Clock
+    ) -> None:
+        self._rules = rules
+        self._metadata = metadata
+        self._calls = calls
+        self._clock = clock
+
+    async def put(self, puts: Sequence[PutRule]) -> list[Rule]:
+        """Create or replace rules. Raises RuleConflict, RuleBookFull."""
+        return await self._change(lambda book: put_rules(book, puts, self._clock.unix_ms()))
+
+    async def delete(self, deletes: Sequence[DeleteRule]) -> list[str]:
+        """Delete rules, and return the patterns that existed. Raises RuleConflict."""
+        return await self._change(lambda book: delete_rules(book, deletes))
+
+    async def pause(self, queue: bytes, is_paused: bool) -> None:
+        """Pause or resume a queue, if it exists. Raises Unanswered."""
+        self._check_format()
+        key = partition_key_of_id(RawInvocationId(queue))
+        await self._calls.call(key, lambda number: PauseQueue(number, queue, is_paused), Proposed)
+
+    async def _change(self, edit: Callable[[RuleBook], tuple[RuleBook, Result]]) -> Result:
+        self._check_format()
+        book, result = await self._rules.change(edit)
+        async with asyncio.TaskGroup() as group:
+            for partition in self._metadata.partition_table.value.partitions.values():
+                group.create_task(self._sync(partition, book.version))
+        return result
+
+    async def _sync(self, partition: Partition, version: int) -> None:
+        request = SyncRules(partition.id, version)
+        try:
+            async with asyncio.timeout(SYNC_S_MAX):
+                await self._calls.call(partition.key_range.start, lambda _: request, RulesSynced)
+        except (TimeoutError, Unanswered):
+            logger.warning("new rules not applied yet", partition=partition.id, version=version)
+
+    def _check_format(self) -> None:
+        if cluster_format(self._metadata.nodes.value) < Format.SECOND:
+            raise NotUpgraded(
+                "flow control is not available until all nodes of the cluster are upgraded"
+            )

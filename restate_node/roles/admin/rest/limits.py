@@ -1,0 +1,104 @@
+"""`/limits/rules` and `/vqueues`: change rules, and pause queues. Clients read both through SQL."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
+from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
+from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.types.rules import Rule, parse_queue_id
+from restate_node.wire.storage_codec import CodecError
+
+
+class LimitHandlers:
+    """The handlers of these paths."""
+
+    def __init__(self, flow: FlowControl | None) -> None:
+        self._flow = flow
+
+    def paths(self) -> list[AdminPath]:
+        return [
+            AdminPath(
+                "PUT",
+                "/limits/rules",
+                self.put_rules,
+                "Create or replace rules, all or none",
+                name="upsert_rules",
+                body=list[PutRule],
+                answers={200: list[Rule]},
+            ),
+            AdminPath(
+                "POST",
+                "/limits/rules/bulk-delete",
+                self.delete_rules,
+                "Delete rules, and list the patterns that existed",
+                name="bulk_delete_rules",
+                body=list[DeleteRule],
+                answers={200: list[str]},
+            ),
+            AdminPath(
+                "POST",
+                "/vqueues/{id}/pause",
+                self.pause_queue,
+                "Start no more invocations of a queue",
+                name="pause_vqueue",
+                answers={202: None},
+            ),
+            AdminPath(
+                "POST",
+                "/vqueues/{id}/resume",
+                self.resume_queue,
+                "Resume a paused queue",
+                name="resume_vqueue",
+                answers={202: None},
+            ),
+        ]
+
+    async def put_rules(self, request: Request) -> Response:
+        puts = await read(request, list[PutRule])
+        with self._control() as flow:
+            return json_response(200, await flow.put(puts))
+
+    async def delete_rules(self, request: Request) -> Response:
+        deletes = await read(request, list[DeleteRule])
+        with self._control() as flow:
+            return json_response(200, await flow.delete(deletes))
+
+    async def pause_queue(self, request: Request) -> Response:
+        return await self._set_paused(request, True)
+
+    async def resume_queue(self, request: Request) -> Response:
+        return await self._set_paused(request, False)
+
+    async def _set_paused(self, request: Request, is_paused: bool) -> Response:
+        try:
+            queue = parse_queue_id(request.path_params["id"])
+        except ValueError as error:
+            raise RequestRefused(400, str(error)) from None
+        with self._control() as flow:
+            await flow.pause(queue, is_paused)
+        return Response(status_code=202)
+
+    @contextmanager
+    def _control(self) -> Generator[FlowControl]:
+        """Turn the errors of flow control into answers."""
+        if self._flow is None:
+            raise RequestRefused(501, "flow control is not served by this node")
+        try:
+            yield self._flow
+        except RuleConflict as error:
+            raise RequestRefused(409, str(error)) from None
+        except (RuleBookFull, MetadataRejected) as error:
+            raise RequestRefused(422, str(error)) from None
+        except (NotUpgraded, MetadataError, Unanswered) as error:
+            raise RequestRefused(503, str(error)) from None
+        except CodecError as error:
+            raise RequestRefused(500, f"the stored rule book is unreadable: {error}") from None
