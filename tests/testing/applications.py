@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
 import restate as sdk
+from hypercorn.asyncio import serve
+from hypercorn.config import Config
 
 DAYS_30 = timedelta(days=30)
 
@@ -116,3 +120,20 @@ def signup(on_awakeable: Callable[[str], None]) -> Any:
 def app(*services: Any) -> Any:
     """All of them in one application."""
     return sdk.app(services)
+
+
+@asynccontextmanager
+async def behind_a_socket(application: Any) -> AsyncIterator[str]:
+    """Serve an application over HTTP/2 on the loopback interface. Yields its address."""
+    over, config = asyncio.Event(), Config()
+    listener = socket.create_server(("127.0.0.1", 0))
+    port = listener.getsockname()[1]
+    config.bind = [f"fd://{listener.detach()}"]
+    serving = asyncio.ensure_future(
+        serve(application, config, shutdown_trigger=over.wait, mode="asgi")
+    )
+    try:
+        yield f"http://127.0.0.1:{port}"
+    finally:
+        over.set()
+        await serving

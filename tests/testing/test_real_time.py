@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
-from typing import Any
 
 import pytest
-from hypercorn.asyncio import serve
-from hypercorn.config import Config
 
 from restate_node.testing import Cluster, HandlerFailed, NotPossible, NotRegistered, cluster
 from tests.process.node_processes import http
-from tests.testing.applications import Seen, app, counter, greeter
+from tests.testing.applications import Seen, app, behind_a_socket, counter, greeter
 
 
 @pytest.mark.restate(app=app(greeter()), time="real")
@@ -53,20 +49,8 @@ async def test_three_nodes_and_a_stop() -> None:
 
 async def test_a_service_behind_a_socket() -> None:
     """Goal: services of any language. How: an application served over HTTP/2, by its address."""
-    over = asyncio.Event()
-    config = Config()
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
-        config.bind = [f"fd://{listener.fileno()}"]
-        application: Any = app(greeter())
-        serving = asyncio.ensure_future(
-            serve(application, config, shutdown_trigger=over.wait, mode="asgi")
-        )
-        async with cluster() as restate:
-            with pytest.raises(NotRegistered):
-                await restate.register_url("http://127.0.0.1:1")
-            await restate.register_url(f"http://127.0.0.1:{port}")
-            assert await restate.call("Greeter/greet", "Ada") == "Hello Ada"
-        over.set()
-        await serving
-        listener.detach()
+    async with behind_a_socket(app(greeter())) as uri, cluster() as restate:
+        with pytest.raises(NotRegistered):
+            await restate.register_url("http://127.0.0.1:1")
+        await restate.register_url(uri)
+        assert await restate.call("Greeter/greet", "Ada") == "Hello Ada"
