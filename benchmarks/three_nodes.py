@@ -25,13 +25,13 @@ NAP: Final = f"/{SERVICE}/nap"
 
 
 class ThreeNodes:
-    """Started and stopped together."""
+    """Started and stopped together. A benchmark may ask for fewer than three."""
 
-    def __init__(self, directory: Path) -> None:
-        self.places = places(processes.free_ports(9))
+    def __init__(self, directory: Path, count: int = 3, partitions: int = PARTITIONS) -> None:
+        self.places = places(processes.free_ports(3 * count))
         self._directory = directory
         self._files = [
-            write_configuration(directory, place, self.places, REPLICATION, PARTITIONS)
+            write_configuration(directory, place, self.places, min(REPLICATION, count), partitions)
             for place in self.places
         ]
         self._children: list[subprocess.Popen[bytes]] = []
@@ -94,10 +94,12 @@ class ThreeNodes:
 
 
 @asynccontextmanager
-async def three_nodes(directory: Path) -> AsyncIterator[ThreeNodes]:
+async def three_nodes(
+    directory: Path, count: int = 3, partitions: int = PARTITIONS
+) -> AsyncIterator[ThreeNodes]:
     """A cluster that has answered its first call, for as long as the context lasts."""
     (port,) = processes.free_ports(1)
-    nodes = ThreeNodes(directory)
+    nodes = ThreeNodes(directory, count, partitions)
     async with sleeping_service(port) as uri:
         nodes.start()
         try:

@@ -109,8 +109,9 @@ def mend(name: str, text: str) -> str:
 
 
 def methods(files: Iterable[FileDescriptorProto]) -> str:
-    """The module with a class for each service and a constant for each of its methods."""
-    body = "".join(service_class(file, service) for file in files for service in file.service)
+    """The module with a class for each service of the control plane, and its methods."""
+    control = [file for file in files if file.name != "restate/ingestion.proto"]
+    body = "".join(service_class(file, service) for file in control for service in file.service)
     used = sorted(set(re.findall(r"\b(\w+_pb2)\.", body)) - {"empty_pb2"})
     return METHODS_HEAD.format(imports="\n".join(f"    {name}," for name in used)) + body
 

@@ -32,6 +32,7 @@ from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.http_ingress.application import Ingress
+from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.log_server.control_plane import LogServerSvc
 from restate_node.roles.metadata_server.control_plane import (
@@ -189,6 +190,18 @@ def ingress_api(node: Node) -> Ingress:
         room_bytes = node.record_limit.bytes_max - RECORD_OVERHEAD_BYTES
         return max(0, min(configured_bytes, room_bytes))
 
+    ingestion = IngestionContext(
+        options=node.options.ingress.ingestion_api,
+        metadata=node.cache,
+        handler_defaults=node.handler_defaults,
+        calls=_started(node.calls),
+        memory=node.memory,
+        clock=node.clock,
+        rng=node.ports.stream(),
+        cluster_format=node.record_limit.cluster_format,
+        message_bytes_max=body_bytes_max,
+        no_room=node.disk_watch.no_room,
+    )
     return Ingress(
         node.cache.schema,
         client,
@@ -197,6 +210,7 @@ def ingress_api(node: Node) -> Ingress:
         node.memory,
         node.disk_watch.no_room,
         meters=node.ports.meters,
+        ingestion=IngestionService(ingestion),
     )
 
 

@@ -26,6 +26,7 @@ class Format(IntEnum):
     above 1 MiB come in pieces (`types.large_values`).
     Calls have scopes and limit keys (`types.scopes`).
     Schedules (`types.schedules`).
+    Producers ingest batches, which may wait in backlogs (`protocol.partition.backlog_table`).
     """
 
 

@@ -31,6 +31,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated
 
+from restate_node.types.ingestion import IngestionOptions
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.option_choices import (
     DurabilityMode,
@@ -425,6 +426,9 @@ class IngressOptions:
     ] = 1000
     request_size_limit_bytes: Annotated[int, size("Largest request body.", follows=_MESSAGES)] = (
         32 * MEBIBYTE
+    )
+    ingestion_api: Annotated[IngestionOptions, table("Streams of records.")] = field(
+        default_factory=IngestionOptions
     )
 
 

@@ -26,6 +26,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
+from restate_node.types.ingestion import OffsetCall
 from restate_node.types.invocation_messages import Control
 from restate_node.types.invocations import Failure, Invocation, Outcome, RawInvocationId, Retention
 from restate_node.types.journal import AwaitPoint, Entry, MessageType
@@ -136,6 +137,22 @@ class KeepPiece(Whole, frozen=True, tag="piece"):
 
     piece: Piece
     sender: SendingRun | PartitionProducer | None = None
+
+
+class Ingest(Whole, frozen=True, tag="ingest"):
+    """Calls of a producer, by rising offset. With `defer` they wait in its backlog. Since
+    format 2.
+    """
+
+    producer: bytes
+    calls: tuple[OffsetCall, ...]
+    defer: bool
+
+
+class DrainBacklog(Whole, frozen=True, tag="drain-backlog"):
+    """Start the oldest calls in the backlog of a producer. Since format 2."""
+
+    producer: bytes
 
 
 class Callee(msgspec.Struct, frozen=True, array_like=True):
@@ -333,6 +350,8 @@ Command: TypeAlias = (
     | UpdateDurability
     | Invoke
     | KeepPiece
+    | Ingest
+    | DrainBacklog
     | AttemptProgress
     | Notify
     | Respond

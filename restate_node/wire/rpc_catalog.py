@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from restate_node.types import forming_messages as forming
-from restate_node.types import gossip, metadata, rules, schedules
+from restate_node.types import gossip, ingestion, metadata, rules, schedules
 from restate_node.types import invocation_messages as invocations
 from restate_node.types import log_messages as log
 from restate_node.types import metadata_messages as store
@@ -114,6 +114,7 @@ METHODS: tuple[Method, ...] = (
     _row(106, rules.PauseQueue, processors.Proposed, Swimlane.INGRESS),
     _row(110, schedules.SubmitScheduleChange, schedules.ScheduleChanged, Swimlane.INGRESS),
     _row(111, schedules.ReadSchedules, schedules.ScheduleRecords, Swimlane.READ),
+    _row(115, ingestion.IngestBatch, ingestion.Ingested, Swimlane.INGRESS),
 )
 
 _BY_NUMBER = {method.number: method for method in METHODS}

@@ -32,7 +32,9 @@ from restate_node.types.wal import (
     ChangeSchedule,
     Command,
     Dedup,
+    DrainBacklog,
     Envelope,
+    Ingest,
     IngressProducer,
     Invoke,
     KeepPiece,
@@ -53,6 +55,8 @@ TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Com
 _NEW_COMMANDS: Final = (
     PatchStateInTurn,
     KeepPiece,
+    Ingest,
+    DrainBacklog,
     ChangeSchedule,
     AdvanceSchedule,
     ChangeRules,

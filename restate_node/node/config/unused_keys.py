@@ -92,6 +92,7 @@ UNUSED: Final = {
         "worker.invoker.max-awaited-future-depth",
         "worker.invoker.message-size-warning",
     ),
+    "ingress.ingestion-api.max-window-size sizes the batches of a stream": ("ingress.ingestion.*",),
     "listen-mode applies to all ports": ("admin.listen-mode", "ingress.listen-mode"),
     "use-random-ports applies to all ports": (
         "admin.use-random-ports",
@@ -102,8 +103,6 @@ UNUSED: Final = {
         "admin.disable-web-ui",
         "admin.storage-accounting-update-interval",
         "disable-controlled-idempotent-sharding",
-        "ingress.ingestion-api.*",
-        "ingress.ingestion.*",
         "tracing-filter",
         "worker.disable-scheduler",
         "worker.rule-book-poll-interval",

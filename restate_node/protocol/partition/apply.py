@@ -21,6 +21,7 @@ from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands import notifications, operate, schedules
 from restate_node.protocol.partition.commands.announce_leader import announce_leader
 from restate_node.protocol.partition.commands.flow import change_rules
+from restate_node.protocol.partition.commands.ingest import drain_backlog, ingest
 from restate_node.protocol.partition.commands.invoke import invoke
 from restate_node.protocol.partition.commands.patch_state import (
     patch_state,
@@ -103,6 +104,10 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
             schedules.change_schedule(machine, command)
         case wal.AdvanceSchedule():
             schedules.advance_schedule(machine, command)
+        case wal.Ingest():
+            ingest(machine, command)
+        case wal.DrainBacklog():
+            drain_backlog(machine, command)
         case wal.AnnounceLeader():
             announce_leader(machine, command)
         case wal.UpdateDurability():

@@ -138,6 +138,16 @@ class MessageSent:
 
 
 @dataclass(frozen=True, slots=True)
+class BacklogGrew:
+    """Ingested calls wait in a backlog."""
+
+
+@dataclass(frozen=True, slots=True)
+class BacklogDrained:
+    """A `DrainBacklog` of the leader was applied."""
+
+
+@dataclass(frozen=True, slots=True)
 class Operated:
     """The result of an operation."""
 
@@ -168,6 +178,8 @@ Effect: TypeAlias = (
     | TimerSet
     | RulesApplied
     | MessageSent
+    | BacklogGrew
+    | BacklogDrained
     | Operated
     | ScheduleChanged
 )

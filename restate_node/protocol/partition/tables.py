@@ -2,7 +2,7 @@
 
     de | partition u64 | 0                 highest number of a leader    epoch u64 | sequence u64
     de | partition u64 | 1 | partition u64 … of another partition        sequence u64
-    de | partition u64 | 2 | 16 bytes      … of an ingress               sequence u64
+    de | partition u64 | 2 | 16 bytes      … of an ingress or a producer sequence u64
     fs | partition u64 | 2                 applied LSN                   LSN u64
     fs | partition u64 | 7                 who leads                     LeaderRecord (msgpack)
     fs | partition u64 | 8                 durable point                 LSN u64 | unix ms u64
@@ -27,6 +27,7 @@
     ob | number u64                        a message to another partition OutboxMessage
     sc | …   sn | …                        see `schedule_table`
     q… | …                                 see `flow.tree` and `flow.rule_table`
+    bp | …   bc | …                        see `backlog_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 

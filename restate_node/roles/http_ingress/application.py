@@ -34,6 +34,8 @@ from restate_node.roles.http_ingress.answers import (
     status_answer,
 )
 from restate_node.roles.http_ingress.content import check_input, content_type_of
+from restate_node.roles.http_ingress.grpc_call import GrpcCall, is_grpc
+from restate_node.roles.http_ingress.ingestion import IngestionService
 from restate_node.roles.http_ingress.named_invocations import parse_invocation_name
 from restate_node.roles.http_ingress.paths import (
     AwakeablePath,
@@ -116,6 +118,7 @@ class Ingress:
         memory: MemoryBudget,
         no_room: Callable[[], str | None] = lambda: None,
         meters: Meters | None = None,
+        ingestion: IngestionService | None = None,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
         this node accepts no new work, or None.
@@ -127,6 +130,7 @@ class Ingress:
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
+        self._ingestion = ingestion
         self._waiting: dict[asyncio.Task[Any], None] = {}
 
     def stop_waiting(self) -> None:
@@ -135,9 +139,14 @@ class Ingress:
         """
         for task in self._waiting:
             task.cancel()
+        if self._ingestion is not None:
+            self._ingestion.stop()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
+            return
+        if self._ingestion is not None and is_grpc(scope):
+            await self._ingestion.serve(scope["path"], GrpcCall(receive, send))
             return
         request = IngressRequest(scope)
         began_s = self._metrics.admitted()

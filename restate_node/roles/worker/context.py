@@ -11,6 +11,7 @@ from typing import Final
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.log.record_limit import RecordLimit
+from restate_node.roles.worker.drain_pace import DrainPace
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.log import Log
 from restate_node.roles.worker.snapshot_repository import SnapshotRepository
@@ -81,6 +82,7 @@ class WorkerContext:
     """Held while a processor opens its store."""
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor completes the index of its store."""
+    drain_pace: DrainPace = field(default_factory=DrainPace)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))
     """Held while a processor exports and uploads a snapshot."""
     downloading: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(DOWNLOADS_MAX))

@@ -24,6 +24,8 @@ from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import (
     Accepted,
     ArgumentMissing,
+    BacklogDrained,
+    BacklogGrew,
     Effect,
     Ended,
     MessageSent,
@@ -45,6 +47,7 @@ from restate_node.protocol.partition.queue_table import read_lock
 from restate_node.protocol.partition.tables import StateOwner
 from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
 from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.ingestion import Backlogs
 from restate_node.roles.worker.introspection import PAGE_S_MAX, read_rows
 from restate_node.roles.worker.invocation_rows import View
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -61,6 +64,7 @@ from restate_node.runtime.tasks import TaskKind
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.fabric import RpcCode, RpcFailure
+from restate_node.types.ingestion import IngestBatch, Ingested
 from restate_node.types.invocation_messages import (
     Attached,
     AttachInvocation,
@@ -123,6 +127,7 @@ class LeaderWork:
             store, services, self, context.tasks, context.clock, context.rng, self._observer
         )
         self.rules = RuleFeed(partition.key_range, store, term, context.rules)
+        self._backlogs = Backlogs(partition, store, term, self.invoker, context)
         self._tasks: list[asyncio.Task[None]] = []
         self._patches_waiting = 0
 
@@ -135,6 +140,7 @@ class LeaderWork:
             spawn(kind, f"timers of partition {number}", self._timers.run()),
             spawn(kind, f"rules of partition {number}", self.rules.run()),
             spawn(kind, f"outbox of partition {number}", self._outbox.run()),
+            spawn(kind, f"backlogs of partition {number}", self._backlogs.run()),
             spawn(kind, f"open questions of partition {number}", self._sweep()),
             spawn(kind, f"unknown invocations of partition {number}", self._unknown.run()),
         ]
@@ -182,6 +188,10 @@ class LeaderWork:
                     self.invoker.go_on(invocation, run)
                 case RulesApplied(version):
                     self.rules.applied.set(version)
+                case BacklogGrew():
+                    self._backlogs.grew.set()
+                case BacklogDrained():
+                    self._backlogs.drained.set()
                 case Operated():
                     self._submissions.operated(effect)
                 case ScheduleChanged():
@@ -250,6 +260,20 @@ class LeaderWork:
             return PieceRead(read_piece(self._store, request.reference, request.number))
         except ValueDeleted as error:
             raise RpcFailure(RpcCode.FORBIDDEN, str(error)) from None
+
+    def ingest(self, request: IngestBatch, reply: Reply) -> None:
+        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        key = self._partition.key_range.start
+        self._admit(key)
+        command = self._backlogs.admit(request)
+        if command is None:
+            reply(Ingested(is_backlog_full=True))
+            return
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            reply(_failure_of(result) if isinstance(result, AppendFailed) else Ingested())
+
+        self._take(key, command, committed)
 
     def attach(self, request: AttachInvocation, reply: Reply) -> None:
         """Answers by `reply`; raises RpcFailure. If the tables lack the invocation, a newer leader

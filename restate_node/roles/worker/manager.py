@@ -40,6 +40,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.ingestion import IngestBatch
 from restate_node.types.introspection import SYS_JOURNAL
 from restate_node.types.invocation_messages import (
     AttachInvocation,
@@ -119,6 +120,7 @@ class PartitionManager:
         self._router.on(SubmitInvocation, self._on_submit)
         self._router.on(SubmitPiece, self._on_piece)
         self._router.on(ReadPiece, self._on_read_piece)
+        self._router.on(IngestBatch, self._on_ingest)
         self._router.on(AttachInvocation, self._on_attach)
         self._router.on(NotifyInvocation, self._on_notify)
         self._router.on(ControlInvocation, self._on_control_invocation)
@@ -207,6 +209,9 @@ class PartitionManager:
 
     def _on_read_piece(self, _: Peer, request: ReadPiece, reply: Reply) -> None:
         reply(self._processor(request.partition).work.read_piece(request))
+
+    def _on_ingest(self, _: Peer, request: IngestBatch, reply: Reply) -> None:
+        self._processor(request.partition).work.ingest(request, reply)
 
     def _on_attach(self, _: Peer, request: AttachInvocation, reply: Reply) -> None:
         self._processor(request.partition).work.attach(request, reply)

@@ -1,6 +1,6 @@
 """One connection to a unix socket: hypercorn's HTTP, with a lifetime that is ours.
 
-hypercorn (0.18) leaves five gaps, each seen in a test, each closed here:
+hypercorn (0.18) leaves seven gaps, each seen in a test, each closed here:
 
     an HTTP/2 connection that never makes a call has no idle    we count calls and run the idle
       timeout and does not notice a stop                        timer; hypercorn's own is off
@@ -9,6 +9,8 @@ hypercorn (0.18) leaves five gaps, each seen in a test, each closed here:
     an error of the HTTP layer leaves as an exception group     logged, this connection is cut
     a path with letters beyond ASCII is such an error           they are percent-encoded first
     a client that vanished without a word stays                 pings, answered or not
+    data for a call that was answered cuts the connection       only that stream is reset
+    each small DATA frame takes as long as a large one          `data_frames` joins them
 
         accepted ─▶ idle ⇄ busy (calls > 0) ─▶ closed
                      └── timeout, stop ────────▲
@@ -20,9 +22,14 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, Protocol, cast
 
+import hypercorn.protocol
 import structlog
+from h2.events import DataReceived
+from h2.events import Event as Http2Event
+from h2.exceptions import ProtocolError
 from hypercorn.asyncio.tcp_server import MAX_RECV, TCPServer
 from hypercorn.asyncio.worker_context import WorkerContext
 from hypercorn.config import Config
@@ -34,6 +41,7 @@ from hypercorn.protocol.http_stream import HTTPStream
 
 from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.real.asgi import Receive, Scope, Send
+from restate_node.runtime.real.data_frames import DataFrameJoiner
 from restate_node.runtime.real.http1_requests import escape_beyond_ascii
 
 logger = structlog.get_logger(__name__)
@@ -195,4 +203,30 @@ class _Stream(HTTPStream):
         await super().handle(event)
 
 
+class _Http2(h2.H2Protocol):
+    """A connection of HTTP/2, for clients that stream their requests."""
+
+    @cached_property
+    def _joiner(self) -> DataFrameJoiner:
+        return DataFrameJoiner()
+
+    async def handle(self, event: Event) -> None:
+        if isinstance(event, RawData):
+            event = RawData(self._joiner.feed(event.data))
+        await super().handle(event)
+
+    async def _handle_events(self, events: list[Http2Event]) -> None:
+        await super()._handle_events(cast(Any, filter(self._is_wanted, events)))
+
+    def _is_wanted(self, event: Http2Event) -> bool:
+        """Reject data for a call that has ended. A call can end between any two events."""
+        if not isinstance(event, DataReceived) or event.stream_id in self.streams:
+            return True
+        self.connection.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+        with suppress(ProtocolError):
+            self.connection.reset_stream(event.stream_id)
+        return False
+
+
+setattr(hypercorn.protocol, "H2Protocol", _Http2)  # noqa: B010 - as below
 setattr(h2, "HTTPStream", _Stream)  # noqa: B010 - there is no other place to set it

@@ -75,6 +75,11 @@ class Invoker:
         self._running.clear()
         self._runs.clear()
 
+    @property
+    def queued_count(self) -> int:
+        """Runs that wait for their turn."""
+        return len(self._waiting)
+
     def find(self, invocation: RawInvocationId) -> InvocationRun | None:
         """For introspection."""
         return self._runs.get(invocation)

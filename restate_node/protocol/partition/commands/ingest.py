@@ -1,0 +1,62 @@
+"""A batch of a producer arrives. Each new offset becomes one invocation, in the order of offsets.
+
+    Ingest ─▶ drop known offsets ─┬─────────────────────────────▶ Invoke
+                                  └▶ backlog ─▶ DrainBacklog ───▶ Invoke
+
+The leader decides which calls wait and for how long (`roles.worker.ingestion`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from restate_node.protocol.dedup import is_new
+from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.backlog_table import pop, push, read_backlog
+from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew
+from restate_node.protocol.partition.machine import Machine
+from restate_node.types.invocations import Invocation, partition_key_of_id
+from restate_node.types.wal import DrainBacklog, Ingest, Invoke
+
+CHUNK_CALLS_MAX: Final = 64
+DRAIN_BYTES: Final = 256 * 1024
+"""All replicas must write the same rows, so a change of these two numbers needs a new format."""
+
+
+def ingest(machine: Machine, command: Ingest) -> None:
+    """Start the new calls, or put them behind those of the producer that wait."""
+    partition, producer = machine.partition.id, command.producer
+    highest = tables.read_highest(machine.rows, partition, producer)
+    calls = [call for offset, call in command.calls if is_new(highest, (0, offset))]
+    if not calls:
+        return
+    last_offset, _ = command.calls[-1]
+    machine.put(tables.write_highest(partition, producer, (0, last_offset)))
+    if not command.defer and not read_backlog(machine.rows, producer).calls:
+        _start(machine, calls)
+        return
+    for first in range(0, len(calls), CHUNK_CALLS_MAX):
+        machine.put(*push(machine.rows, producer, calls[first : first + CHUNK_CALLS_MAX]))
+    machine.effects.append(BacklogGrew())
+
+
+def drain_backlog(machine: Machine, command: DrainBacklog) -> None:
+    """Start the oldest calls of a producer. Small chunks go together, or a backlog could not catch
+    up with a producer that sends single records.
+    """
+    started = started_bytes = 0
+    while started < CHUNK_CALLS_MAX // 2 and started_bytes < DRAIN_BYTES:
+        calls, mutations = pop(machine.rows, command.producer)
+        if not calls:
+            break
+        machine.put(*mutations)
+        _start(machine, calls)
+        started += len(calls)
+        started_bytes += sum(len(call.argument) for call in calls)
+    machine.effects.append(BacklogDrained())
+
+
+def _start(machine: Machine, calls: Iterable[Invocation]) -> None:
+    for call in calls:
+        machine.send(partition_key_of_id(call.id), Invoke(call))

@@ -1,0 +1,75 @@
+"""One gRPC call with streams in both directions, over ASGI. It moves bytes, not messages."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from contextlib import suppress
+from typing import Any, Final, TypeAlias
+from urllib.parse import quote
+
+from restate_node.roles.http_ingress.requests import ClientLeft, Receive
+from restate_node.types.grpc_status import StatusCode
+
+Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+
+SEND_TIMEOUT_S: Final = 60.0
+_CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
+_HEADERS: Final = ((b"content-type", b"application/grpc"), (b"grpc-accept-encoding", b"identity"))
+
+
+def is_grpc(scope: Mapping[str, Any]) -> bool:
+    """Whether a request is a gRPC call."""
+    return scope.get("http_version") == "2" and any(
+        name == b"content-type" and value in _CONTENT_TYPES for name, value in scope["headers"]
+    )
+
+
+class GrpcCall:
+    """Reading and writing raise ClientLeft, also if the client does not read its responses."""
+
+    def __init__(self, receive: Receive, send: Send) -> None:
+        self._receive = receive
+        self._send = send
+        self.is_half_closed = False
+        """The client has sent its last byte."""
+
+    async def begin(self) -> None:
+        """Send the headers of the response."""
+        await self._emit(type="http.response.start", status=200, headers=_HEADERS, trailers=True)
+
+    async def read(self) -> bytes:
+        """The next bytes of the client."""
+        message = await self._receive()
+        if message["type"] != "http.request":
+            raise ClientLeft
+        self.is_half_closed = not message.get("more_body", False)
+        return message.get("body", b"")
+
+    async def write(self, frames: bytes) -> None:
+        await self._emit(type="http.response.body", body=frames, more_body=True)
+
+    async def end(self, status: StatusCode, text: str = "") -> None:
+        """Send the status."""
+        trailers = [(b"grpc-status", b"%d" % status)]
+        if text:
+            trailers.append((b"grpc-message", quote(text, safe=" :,/").encode()))
+        async with asyncio.TaskGroup() as group:
+            discarding = group.create_task(self._discard())
+            with suppress(ClientLeft):
+                await self._emit(type="http.response.body")
+                await self._emit(type="http.response.trailers", headers=trailers)
+            discarding.cancel()
+
+    async def _discard(self) -> None:
+        """The server cannot close a call while its queue of unread input is full."""
+        with suppress(ClientLeft):
+            while True:
+                await self.read()
+
+    async def _emit(self, **message: object) -> None:
+        try:
+            async with asyncio.timeout(SEND_TIMEOUT_S):
+                await self._send(message)
+        except TimeoutError:
+            raise ClientLeft from None
