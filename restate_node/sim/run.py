@@ -46,6 +46,7 @@ from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
 from restate_node.sim.probes import dump_state, probes
 from restate_node.sim.probes_invocations import JournalProbe
+from restate_node.sim.probes_schedules import schedule_probe
 from restate_node.sim.recorder import Recorder
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
@@ -57,6 +58,7 @@ from restate_node.sim.scenario import (
 from restate_node.sim.service_trouble import ServicePark
 from restate_node.sim.settling import Settling
 from restate_node.sim.timeline import Sink, Timeline
+from restate_node.sim.workloads import schedules
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
@@ -124,6 +126,7 @@ class SimulatedRun:
         self.stage = Stage()
         self.loop = loop
         self.options = options
+        self._schedules: schedules.ScheduleLoad | None = None
         self._clients: list[asyncio.Task[None]] = []
         setting = options.world or _setting(loop.streams)
         self.scenario = setting.scenario
@@ -154,6 +157,17 @@ class SimulatedRun:
         if self.stage.writing:
             for client in (*CLIENTS, *(INVOKING if self.stage.load is not None else ())):
                 self._spawn(life, client.run(life, self.stage), client.name)
+            if self.stage.load is not None and self.scenario.has_schedules:
+                self._spawn(life, self._schedule_load().run(life, self.stage), "schedules")
+
+    def _schedule_load(self) -> schedules.ScheduleLoad:
+        """Its moments begin when the first node is ready."""
+        if self._schedules is None:
+            first = SimClock(self.loop).unix_ms() // 1000
+            moments = range(first, first + int(self.options.budget.seconds) + 1)
+            rng = self.loop.streams.stream("schedules")
+            self._schedules = schedules.ScheduleLoad(moments, self.recorder, rng)
+        return self._schedules
 
     def _handlers(self) -> Handlers:
         """Of users' services; they know the time of the world."""
@@ -169,6 +183,7 @@ class SimulatedRun:
         """What has to be in place for this run."""
         pace = self.scenario.pace.substitutions()
         pace += self.stage.load.substitutions() if self.stage.load else []
+        pace += [schedule_probe(self.recorder)] if self.scenario.has_schedules else []
         journals = JournalProbe(self.recorder).substitutions() if self.stage.load else []
         return [*probes(self.recorder), *journals, *self.ambush.substitutions(), *pace]
 
@@ -352,6 +367,8 @@ def _scenario(streams: Streams) -> Scenario:
     scenario = choose(streams.stream("scenario"))
     if streams.stream("size").random() < MANY_PARTITIONS_PROBABILITY:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
+    if streams.stream("schedules").random() < schedules.PROBABILITY:
+        scenario = replace(scenario, has_schedules=True)
     return replace(scenario, load=choose_load(streams.stream("load")))
 
 

@@ -11,7 +11,8 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
-from restate_node.protocol.partition.tables import rows_of
+from restate_node.protocol.partition.schedule_table import schedules_from
+from restate_node.protocol.partition.tables import SCAN_ROWS_MAX, rows_of
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.sim.history_invocations import InvocationsSettled
 from restate_node.sim.workloads.book import Book, Wish
@@ -81,8 +82,9 @@ class Settling:
         await asyncio.wait({task}, timeout=ORDER_SECONDS_MAX)
 
     def _left(self) -> list[str]:
-        """Invocations of leaders that have not ended."""
-        return [str(unfinished) for unfinished in self._unfinished()]
+        """Invocations and schedules of leaders that have not ended."""
+        schedules = [text for store in self._led() for text in _busy_schedules(store)]
+        return [str(unfinished) for unfinished in self._unfinished()] + schedules
 
     def _unfinished(self) -> list[Unfinished]:
         return [unfinished for store in self._led() for unfinished in _unfinished(store)]
@@ -94,6 +96,12 @@ class Settling:
                 store = worker.stores().get(status.partition) if worker is not None else None
                 if status.effective_mode is RunMode.LEADER and store is not None:
                     yield store
+
+
+def _busy_schedules(store: PartitionStore) -> Iterator[str]:
+    for record in schedules_from(store, "", SCAN_ROWS_MAX).records:
+        if record.running is not None or (record.next is not None and not record.is_paused):
+            yield f"schedule {record.schedule.name} has not ended"
 
 
 def _unfinished(store: PartitionStore) -> Iterator[Unfinished]:

@@ -31,6 +31,7 @@ AMBIENT = re.compile(
 AMBIENT_EXCEPTIONS = {
     "restate_node/ctl/command.py": "a program for people: its now is the machine's",
     "restate_node/ctl/connection.py": "a program for people: it shuffles addresses",
+    "restate_node/ctl/commands/schedules.py": "a program for people: it draws a ticket",
     "restate_node/ctl/link.py": "a program for people: it signs calls with the time",
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",

@@ -64,5 +64,5 @@ async def _document(asked: Awaitable[object]) -> Document:
     except ScheduleRefused as refused:
         raise GrpcError(_CODES[refused.status], str(refused)) from None
     except Unanswered as error:
-        text = f"the leader of the schedules did not answer: {error}"
+        text = f"not confirmed: {error}"
         raise GrpcError(StatusCode.UNAVAILABLE, text) from None

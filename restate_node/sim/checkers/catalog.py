@@ -20,6 +20,7 @@ from restate_node.sim.checkers import (
     leaders_spread,
     leaders_stay,
     leaders_wanted,
+    moments_once,
     no_change_when_quiet,
     nodesets_satisfy,
     one_cluster,
@@ -82,6 +83,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     outcomes_agree.CHECKER,
     operators_obeyed.CHECKER,
     status_honest.CHECKER,
+    moments_once.CHECKER,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong
 results.

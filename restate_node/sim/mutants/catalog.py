@@ -38,6 +38,7 @@ from restate_node.sim.mutants.control import CONTROL_MUTANTS
 from restate_node.sim.mutants.forming import FORMING_MUTANTS
 from restate_node.sim.mutants.invocations import INVOCATION_MUTANTS
 from restate_node.sim.mutants.operators import OPERATOR_MUTANTS
+from restate_node.sim.mutants.schedules import SCHEDULE_MUTANTS
 from restate_node.sim.mutants.storage import STORAGE_MUTANTS
 from restate_node.sim.mutants.strain import STRAIN_MUTANTS
 from restate_node.types.ids import PlainNodeId
@@ -233,6 +234,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
         *FORMING_MUTANTS,
         *INVOCATION_MUTANTS,
         *OPERATOR_MUTANTS,
+        *SCHEDULE_MUTANTS,
         *STRAIN_MUTANTS,
     )
 }

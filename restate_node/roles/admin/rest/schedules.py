@@ -125,4 +125,4 @@ async def _answer(asked: Awaitable[Answer]) -> Answer:
     except ScheduleRefused as refused:
         raise RequestRefused(refused.status.value, str(refused)) from None
     except Unanswered as error:
-        raise RequestRefused(503, f"the leader of the schedules did not answer: {error}") from None
+        raise RequestRefused(503, f"not confirmed: {error}") from None

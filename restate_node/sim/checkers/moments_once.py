@@ -1,0 +1,31 @@
+"""T1: each moment of a schedule runs once. No moment runs twice, no run lacks a moment, and a
+schedule that neither skips nor pauses has run all its moments in the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from restate_node.sim.checkers.checker import Checker
+from restate_node.sim.history import History
+from restate_node.sim.history_invocations import InvocationsSettled
+from restate_node.sim.history_schedules import MomentInvoked, ScheduleConfirmed
+
+
+def find(history: History) -> Iterator[str]:
+    places: dict[tuple[str, int], set[tuple[int, int]]] = {}
+    for run in history.of(MomentInvoked):
+        places.setdefault((run.schedule, run.moment), set()).add((run.partition, run.lsn))
+    moments = {event.schedule: event.moments for event in history.of(ScheduleConfirmed)}
+    for (name, moment), found in places.items():
+        if len(found) > 1:
+            yield f"moment {moment} of {name} was invoked at (partition, LSN) {sorted(found)}"
+        if name in moments and moment not in moments[name]:
+            yield f"{name} ran for {moment}, which is none of its moments"
+    if history.last(InvocationsSettled) is not None:
+        owed = {(e.schedule, moment) for e in history.of(ScheduleConfirmed) for moment in e.owed}
+        for name, moment in sorted(owed - places.keys()):
+            yield f"moment {moment} of {name} never ran"
+
+
+CHECKER = Checker("T1", "each moment of a schedule runs once", find)

@@ -1,0 +1,28 @@
+"""Events of a history about schedules. See `history`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from restate_node.sim.history import Event
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleConfirmed(Event):
+    """An operator has created a schedule with these moments, in Unix seconds. `owed` are those that
+    must run, whatever happens.
+    """
+
+    schedule: str
+    moments: range
+    owed: range
+
+
+@dataclass(frozen=True, slots=True)
+class MomentInvoked(Event):
+    """A replica has applied the call for a moment, even if an idempotency key made it harmless."""
+
+    partition: int
+    lsn: int
+    schedule: str
+    moment: int
