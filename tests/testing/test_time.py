@@ -9,6 +9,7 @@ import pytest
 import restate as sdk
 from restate.retry_policy import InvocationRetryPolicy
 
+from restate_node.roles.worker import timers
 from restate_node.testing import Cluster, cluster, run
 from tests.testing.applications import DAYS_30, Seen, app, counter, greeter
 
@@ -166,3 +167,23 @@ def test_a_seed_decides_everything() -> None:
     """Goal: a failure can be repeated. How: one seed twice, and another one."""
     assert history(1) == history(1)
     assert history(1)[0] != history(2)[0]
+
+
+async def test_expired_results_delay_no_timer(
+    restate: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a leader goes on after timers whose records have no effect. How: more results expire
+    than it reads at a time, and a sleep ends just after them.
+    """
+    monkeypatch.setattr(timers, "ROWS_MAX", 1)
+    service = sdk.VirtualObject("Short", idempotency_retention=timedelta(seconds=1))
+
+    async def nap(ctx: sdk.ObjectContext, seconds: int) -> None:
+        await ctx.sleep(timedelta(seconds=seconds))
+
+    service.handler()(nap)
+    await restate.register(app(service))
+    await restate.call("Short/a/nap", 0, idempotency_key="expires")
+    before = restate.time.now()
+    await restate.call("Short/a/nap", 2)
+    assert restate.time.now() - before < timedelta(seconds=3)

@@ -118,8 +118,7 @@ class Replay:
                 count, effects = self._apply_some(part[applied:], transaction)
                 await self._commit(transaction)
                 del transaction  # effects may read what is large in it from the store
-                if effects:
-                    self._on_effects(effects)
+                self._on_effects(effects)  # also none: the leader waits for its fired timers
                 await asyncio.sleep(0)
                 applied += count
 
