@@ -183,8 +183,8 @@ class SimulatedRun:
         """What has to be in place for this run."""
         pace = self.scenario.pace.substitutions()
         pace += self.stage.load.substitutions() if self.stage.load else []
-        pace += [schedule_probe(self.recorder)] if self.scenario.has_schedules else []
         journals = JournalProbe(self.recorder).substitutions() if self.stage.load else []
+        journals += [schedule_probe(self.recorder)] if self.scenario.has_schedules else []
         return [*probes(self.recorder), *journals, *self.ambush.substitutions(), *pace]
 
     async def main(self) -> None:

@@ -16,6 +16,7 @@ from restate_node.testing import Cluster
 from restate_node.testing.errors import NotFound, NotPossible
 from tests.testing.applications import app
 
+MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)
 
 
@@ -100,18 +101,20 @@ async def test_overlap(restate: Cluster, overlap: str, events: str, skipped: int
 
 
 @pytest.mark.parametrize(
-    ("catch_up", "hours"), [("none", [0, 4]), ("last", [0, 3, 4]), ("all", [0, 1, 2, 3, 4])]
+    ("catch_up", "minutes"), [("none", [0, 4]), ("last", [0, 3, 4]), ("all", [0, 1, 2, 3, 4])]
 )
-async def test_catch_up(restate: Cluster, catch_up: str, hours: list[int]) -> None:
+async def test_catch_up(restate: Cluster, catch_up: str, minutes: list[int]) -> None:
     """Goal: each policy does what it says. How: the only node is dead for three moments."""
     jobs = await Jobs(restate).register()
-    await jobs.hourly(catch_up=catch_up)
-    await restate.time.advance(HOUR)
+    await restate.schedules.create(
+        "job", "Jobs/work", 0, every="1m", start=jobs.start, catch_up=catch_up
+    )
+    await restate.time.advance(jobs.start - restate.time.now() + MINUTE / 2)
     restate.kill(restate.nodes[0])
-    await asyncio.sleep(3 * 3600)
+    await asyncio.sleep(3 * 60)
     await restate.start(restate.nodes[0])
-    await restate.time.advance(HOUR)
-    assert jobs.hours == hours
+    await restate.time.advance(MINUTE)
+    assert jobs.moments == [jobs.start + minute * MINUTE for minute in minutes]
 
 
 @pytest.mark.restate(nodes=3)
