@@ -232,7 +232,7 @@ SYS_INBOX = _table(
     "sys_inbox",
     Source.PARTITIONS,
     """
-    partition_key:u64 service_name service_key id sequence_number:u64 created_at:time
+    partition_key:u64 service_name service_key id sequence_number:u64 created_at:time scope
     """,
     id_column="id",
     service_column="service_name",
@@ -243,7 +243,7 @@ SYS_KEYED_SERVICE_STATUS = _table(
     "sys_keyed_service_status",
     Source.PARTITIONS,
     """
-    partition_key:u64 service_name service_key invocation_id
+    partition_key:u64 service_name service_key invocation_id scope
     """,
     id_column="invocation_id",
     service_column="service_name",

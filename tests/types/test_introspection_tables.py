@@ -23,6 +23,8 @@ from restate_node.types.introspection import (
 CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""
 OURS = {"rate_count", "rate_per", "rate_burst", "waits_for"}
+OUR_SCOPE = {"sys_inbox", "sys_keyed_service_status"}
+"""Tables that have the column `scope` only here."""
 NAMES = {
     ColumnType.TEXT: "Utf8",
     ColumnType.BYTES: "Binary",
@@ -52,8 +54,9 @@ def told(table: SqlTable) -> list[str]:
             return text
         return text.replace("Utf8", "LargeUtf8").replace("Binary", "LargeBinary")
 
+    ours = OURS | {"scope"} if table.name in OUR_SCOPE else OURS
     return [
-        f"{column.name} {name(column.type)}" for column in table.columns if column.name not in OURS
+        f"{column.name} {name(column.type)}" for column in table.columns if column.name not in ours
     ]
 
 

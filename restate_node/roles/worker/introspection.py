@@ -348,7 +348,6 @@ def _state(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     value = whole(view.store, raw) if wanted & _CONTENTS_OF_STATE else b""
     return {
         **_owned(owner),
-        "scope": owner.scope,
         "key": name,
         "key_length": len(name.encode()),
         "value_utf8": _text(value) if "value_utf8" in wanted else None,
@@ -385,7 +384,6 @@ def _promise(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     promise = decode_promise(raw)
     values: dict[str, Any] = {
         **_owned(owner),
-        "scope": owner.scope,
         "key": key[position:].decode(),
         "completed": promise.outcome is not None,
     }
@@ -406,6 +404,7 @@ def _promise(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
 def _owned(owner: StateOwner) -> Values:
     return {
         "partition_key": owner.partition_key,
+        "scope": owner.scope,
         "service_name": owner.service,
         "service_key": owner.key,
     }

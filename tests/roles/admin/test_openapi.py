@@ -58,6 +58,7 @@ async def test_every_operation_answers_as_described() -> None:
         await tour("POST /deployments", {"uri": uri})
         await visit_services(tour, restate)
         await visit_invocations(tour, restate)
+        await visit_limits(tour, restate)
         await visit_schedules(tour)
         await visit_deployments(tour)
     document = json.loads(tour.document)
@@ -91,6 +92,16 @@ async def visit_invocations(tour: Tour, restate: Cluster) -> None:
         await tour(f"PATCH /invocations/{sent.id}/{action}")
     await tour(f"PATCH /invocations/{new}/cancel")
     await tour(f"DELETE /invocations/{new}?mode=kill")
+
+
+async def visit_limits(tour: Tour, restate: Cluster) -> None:
+    rule = {"pattern": "s/*", "limits": {"concurrency": 3}, "precondition": {"type": "none"}}
+    await tour("PUT /limits/rules", [rule, {"pattern": "*", "limits": {}, "description": "all"}])
+    await tour("POST /limits/rules/bulk-delete", [{"pattern": "s/*"}])
+    sent = await restate.send("Greeter/greet", "Ada", scope="s", delay=3600)
+    queue = (await sent.status()).columns["vqueue_id"]
+    for action in ("pause", "resume"):
+        await tour(f"POST /vqueues/{queue}/{action}")
 
 
 async def visit_schedules(tour: Tour) -> None:

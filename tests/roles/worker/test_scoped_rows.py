@@ -69,7 +69,7 @@ def test_locks_and_patches_belong_to_a_scope() -> None:
     patch = wal.PatchStateInTurn("Counter", "k", {"x": b"1"}, scope="k")
     ledger.write(partition_key_of_key("k", "k"), patch)
     ledger.finish(holders[None])
-    assert column(ledger, "sys_inbox", "service_key", key="k") == ["k"]
+    assert column(ledger, "sys_inbox", "scope", key="k") == ["k"]
     ledger.finish(holders["k"])
     assert column(ledger, "state", "scope") == ["k"]
 
