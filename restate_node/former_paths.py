@@ -14,6 +14,11 @@ from typing import Any, Final, cast
 
 PACKAGE: Final = "restate_node."
 MOVED: Final = {
+    "ctl.commands.log_template": "ctl.commands.log_changes",
+    "ctl.commands.partition_template": "ctl.commands.partitions",
+    "ctl.generated_metadata": "ctl.commands.log_changes",
+    "ctl.progress_bar": "ctl.progress",
+    "ctl.snapshot_checks": "ctl.commands.snapshots",
     "node.config_errors": "node.config.errors",
     "node.config_files": "node.config.files",
     "node.config_flags": "node.config.flags",

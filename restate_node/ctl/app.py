@@ -1,4 +1,4 @@
-"""`restatectl`: looks at a Restate cluster and changes it.
+"""`restatectl`: inspects and operates a Restate cluster.
 
     restatectl [options] <noun> <command> [arguments] [options]
 
@@ -26,7 +26,7 @@ _COMMANDS = "restate_node.ctl.commands"
 NOUNS: tuple[tuple[str, str, str], ...] = (
     ("status", "status", "Overview of the cluster: nodes, leaders, logs, metadata"),
     ("nodes", "nodes", "The members of the cluster"),
-    ("logs", "log_template", "The logs: chains of segments, tails"),
+    ("logs", "log_changes", "The logs: chains of segments, tails"),
     ("partitions", "partition_policies", "Partition processors: leaders, followers, progress"),
     ("config", "config", "The configuration of the cluster"),
     ("metadata", "metadata", "Raw objects of the metadata store"),
@@ -35,9 +35,9 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("snapshots", "snapshots", "Snapshots of partitions"),
     ("schedules", "schedules", "Handlers that the cluster calls at certain times"),
     ("storage", "storage", "The databases on the disks of the nodes"),
-    ("sql", "sql", "Ask in SQL about nodes, logs and partitions"),
+    ("sql", "sql", "Query nodes, logs and partitions with SQL"),
     ("why", "why", "The decisions of the control plane about a log or a partition"),
-    ("completions", "completions", "Have a shell complete commands and options"),
+    ("completions", "completions", "Shell completion of commands and options"),
     ("provision", "provision", "Turn new nodes into a cluster"),
 )
 """Name, module, and line of help."""
@@ -51,8 +51,8 @@ def build_app() -> typer.Typer:
             {name: f"{_COMMANDS}.{module}" for name, module, _ in NOUNS},
         ),
         help=(
-            "Looks at a Restate cluster and changes it.\n\n"
-            "Nouns and commands may be shortened as long as one fits: `restatectl log l`.\n\n"
+            "Inspects and operates a Restate cluster.\n\n"
+            "Any unique prefix of a command works, too: `restatectl log l`.\n\n"
             "\b\nExamples:\n  restatectl status\n  restatectl --addresses http://localhost:5122/ "
             "nodes list\n  restatectl partitions list --json"
         ),
@@ -73,7 +73,9 @@ def _version_option() -> inspect.Parameter:
             emit(version_line("restatectl"))
             raise typer.Exit
 
-    option = typer.Option("--version", "-V", is_eager=True, callback=show, help="Print it.")
+    option = typer.Option(
+        "--version", "-V", is_eager=True, callback=show, help="Print the version."
+    )
     return inspect.Parameter(
         "version", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=Annotated[bool, option]
     )

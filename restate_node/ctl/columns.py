@@ -10,7 +10,7 @@ a command has `{columns}` where its help page lists the names.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -106,6 +106,11 @@ class Reply(Generic[Subject, Found]):
     @property
     def error(self) -> str | None:
         return str(self.answer) if isinstance(self.answer, CtlError) else None
+
+
+def successes(answers: Mapping[Subject, Found | CtlError]) -> dict[Subject, Found]:
+    """The answers that are not errors."""
+    return {key: answer for key, answer in answers.items() if not isinstance(answer, CtlError)}
 
 
 def value_of(column: Column[Row], row: Row) -> Any:

@@ -13,21 +13,21 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import re
 import sys
 import textwrap
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Concatenate, ParamSpec, get_type_hints
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 import typer
 
-from restate_node.ctl import settings as settings_module
 from restate_node.ctl.errors import CtlError, ReaderLeft, one_line
 from restate_node.ctl.groups import prefix_group
 from restate_node.ctl.render import Block, Report, render, render_json
-from restate_node.ctl.settings import TIMEOUT_MS_MAX, GivenOptions, Settings, given_options
-from restate_node.ctl.times import TimeFormat, TimeStyle
+from restate_node.ctl.settings import GivenOptions, Settings
+from restate_node.ctl.times import TimeStyle
 from restate_node.runtime.terminal import visible
 
 if TYPE_CHECKING:
@@ -42,91 +42,23 @@ Arguments = ParamSpec("Arguments")
 Body = Callable[Concatenate["Session", Arguments], Awaitable[Report]]
 
 
-def _common_options(
-    *,
-    address: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--address",
-            "-s",
-            "--addresses",
-            "--server",
-            metavar="LIST",
-            help="Addresses of nodes, by commas: host:port, http[s]://host:port/ or unix:/path. "
-            "One that answers is enough; the others are found. "
-            f"[env: {settings_module.ADDRESS_VARIABLE}; default: http://localhost:5122/]",
-        ),
-    ] = None,
-    single_address: Annotated[
-        str | None,
-        typer.Option(
-            "--single-address", "-S", metavar="ADDRESS", help="Ask this node only; find no others."
-        ),
-    ] = None,
-    yes: Annotated[
-        bool,
-        typer.Option("--yes", "-y", help="Answer yes to every question. [env: CI]"),
-    ] = False,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON document.")] = False,
-    connect_timeout: Annotated[
-        int | None,
-        typer.Option(
-            "--connect-timeout", min=1, max=TIMEOUT_MS_MAX, metavar="MS", help="[default: 3000]"
-        ),
-    ] = None,
-    request_timeout: Annotated[
-        int | None,
-        typer.Option(
-            "--request-timeout", min=1, max=TIMEOUT_MS_MAX, metavar="MS", help="[default: 13000]"
-        ),
-    ] = None,
-    time_format: Annotated[
-        TimeFormat | None,
-        typer.Option("--time-format", help="How moments are printed. [default: human]"),
-    ] = None,
-    tls_ca: Annotated[
-        str | None,
-        typer.Option(
-            "--tls-ca",
-            metavar="FILE",
-            help="Authorities that sign certificates of nodes, for https:// addresses. "
-            f"[env: {settings_module.TLS_CA_VARIABLE}; default: those of the system]",
-        ),
-    ] = None,
-    tls_cert: Annotated[
-        str | None,
-        typer.Option("--tls-cert", metavar="FILE", help="Your certificate, if nodes want one."),
-    ] = None,
-    tls_key: Annotated[
-        str | None, typer.Option("--tls-key", metavar="FILE", help="Its key.")
-    ] = None,
-    insecure_skip_tls_verify: Annotated[
-        bool,
-        typer.Option(
-            "--insecure-skip-tls-verify", help="Accept any certificate, also of an attacker."
-        ),
-    ] = False,
-) -> None:
-    """Never called: its parameters are added to every command."""
-
-
-_COMMON = inspect.signature(_common_options, eval_str=True).parameters
+_COMMON = inspect.signature(GivenOptions, eval_str=True).parameters
 
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """What a command works with."""
+    """The settings of a command and its connections to the cluster."""
 
     settings: Settings
     cluster: Cluster
     times: TimeStyle
 
     def show(self, *blocks: Block) -> None:
-        """Print in the middle of a command; with --json on stderr, for stdout has one document."""
+        """Print before the report. With --json, print on stderr: stdout has one document."""
         emit(render(blocks), to_stderr=self.settings.json)
 
     def require(self, question: str) -> None:
-        """Go on only after a yes; CtlError after anything else."""
+        """Ask the operator to confirm. Raises CtlError unless the answer is yes."""
         if not self.confirm(question):
             raise CtlError("aborted: nothing was changed")
 
@@ -153,13 +85,14 @@ def command(
     def register(body: Body[Arguments]) -> Body[Arguments]:
         def run(ctx: typer.Context, **values: Any) -> None:
             common = {key: values.pop(key) for key in _COMMON}
-            given = _outer_options(ctx).then(given_options(common))
+            given = _outer_options(ctx).then(GivenOptions(**common))
             settings = Settings.of(given, os.environ)
             report = asyncio.run(unless_interrupted(_drive(body, settings, values)))
             deliver(report, settings)
 
-        _sign(run, body)
-        app.command(name, help=_with_names(inspect.getdoc(body) or "", columns))(run)
+        _, *own = inspect.signature(body, eval_str=True).parameters.values()
+        _set_parameters(run, *own, *_COMMON.values())
+        app.command(name, help=_help_page(body, columns))(run)
         return body
 
     return register
@@ -183,13 +116,13 @@ def single(help_text: str | None = None) -> typer.Typer:
 
 
 def accept_common_options(app: typer.Typer, *more: inspect.Parameter) -> None:
-    """Lets a group take the common options and pass them on. `more` do their work by themselves."""
+    """Let a group accept the common options for its commands. `more` are eager options."""
 
     def callback(ctx: typer.Context, **values: Any) -> None:
         common = {name: values[name] for name in _COMMON}
-        ctx.obj = _outer_options(ctx).then(given_options(common))
+        ctx.obj = _outer_options(ctx).then(GivenOptions(**common))
 
-    _sign(callback, None, more)
+    _set_parameters(callback, *_COMMON.values(), *more)
     app.callback()(callback)
 
 
@@ -246,30 +179,20 @@ def _outer_options(ctx: typer.Context) -> GivenOptions:
     return ctx.obj if isinstance(ctx.obj, GivenOptions) else GivenOptions()
 
 
-def _sign(
-    run: Callable[..., None],
-    body: Callable[..., Any] | None,
-    more: Sequence[inspect.Parameter] = (),
-) -> None:
-    """Give `run` the parameters of `body` without its session, the common ones, and more."""
-    own: list[inspect.Parameter] = []
-    if body is not None:
-        hints = get_type_hints(body, include_extras=True)
-        _, *parameters = inspect.signature(body).parameters.values()
-        own = [
-            p.replace(annotation=hints[p.name], kind=inspect.Parameter.KEYWORD_ONLY)
-            for p in parameters
-        ]
+def _set_parameters(run: Callable[..., None], *options: inspect.Parameter) -> None:
+    """Typer reads arguments and options from the signature of a function."""
     context = inspect.Parameter(
         "ctx", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context
     )
-    parameters = [context, *own, *_COMMON.values(), *more]
+    parameters = [context, *(p.replace(kind=p.KEYWORD_ONLY) for p in options)]
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run.__annotations__ = {p.name: p.annotation for p in parameters}
 
 
-def _with_names(page: str, columns: Sequence[Columns[Any]]) -> str:
-    """A help page with the names of the columns in their places, and the lines there filled."""
+def _help_page(body: Callable[..., Any], columns: Sequence[Columns[Any]]) -> str:
+    """The docstring of a command, with the JSON names of its columns."""
+    # Typer keeps the line breaks of a paragraph that begins with a backspace.
+    page = re.sub(r"\n\n(?=(Examples?|JSON):\n)", "\n\n\b\n", inspect.getdoc(body) or "")
     if not columns:
         return page
     head, mark, shape = page.partition("JSON:\n")

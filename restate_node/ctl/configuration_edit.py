@@ -1,4 +1,4 @@
-"""A configuration with some values replaced, and the difference as the operations page shows it.
+"""A configuration with some values replaced, and its difference from the current one.
 
 ⚙️ Cluster Configuration
  Number of partitions: 4
@@ -14,18 +14,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from restate_node.ctl.configuration_rows import configuration_lines
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.errors import CtlError, parsing
 from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration
 
 PROVIDERS = ("replicated", "local")
 _BRANCHES = (" Number of partitions", " Partition replication")
-"""The page draws these two as branches of a tree where they change."""
+"""These two lines are drawn as branches of a tree when they change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The values to replace; None keeps what there is."""
+    """The values to replace. None keeps the current value."""
 
     num_partitions: int | None = None
     partition_replication: ReplicationProperty | None = None
@@ -39,17 +39,15 @@ class Wanted:
 
 
 def parse_replication(option: str, text: str | None) -> ReplicationProperty | None:
-    """UsageError names the option."""
+    """The value of an option, if it was given. Raises UsageError."""
     if text is None:
         return None
-    try:
+    with parsing(option):
         return ReplicationProperty.parse(text)
-    except ValueError as error:
-        raise UsageError(f"{option}: {error}") from None
 
 
 def edited(current: ClusterConfiguration, wanted: Wanted) -> ClusterConfiguration:
-    """The whole configuration as it shall be; CtlError for what can never be."""
+    """The configuration with the wanted values. Raises CtlError if they are invalid."""
     result = ClusterConfiguration()
     result.CopyFrom(current)
     if wanted.num_partitions is not None:
@@ -63,11 +61,23 @@ def edited(current: ClusterConfiguration, wanted: Wanted) -> ClusterConfiguratio
 
 
 def difference(before: ClusterConfiguration, after: ClusterConfiguration) -> tuple[str, ...]:
-    """All lines, those that change twice; empty if nothing changes."""
-    old, new = configuration_lines(before), configuration_lines(after)
+    """All lines, with the old and the new form of each changed one. Empty without a change."""
+    old, new = _lines_by_name(before), _lines_by_name(after)
     if old == new:
         return ()
-    return tuple(line for pair in _paired(old, new) for line in _line(*pair))
+    lines: list[str] = []
+    for name in old | new:
+        if old.get(name) == new.get(name):
+            lines.append(new[name])
+            continue
+        branch = "├" if name in _BRANCHES else ""
+        sides = {"-": old, "+": new}
+        lines += [f"{sign}{branch}{side[name]}" for sign, side in sides.items() if name in side]
+    return tuple(lines)
+
+
+def _lines_by_name(configuration: ClusterConfiguration) -> dict[str, str]:
+    return {line.partition(":")[0]: line for line in configuration_lines(configuration)}
 
 
 def _check_partitions(present: int, wanted: int) -> None:
@@ -94,25 +104,3 @@ def _edit_provider(result: ClusterConfiguration, wanted: Wanted) -> None:
             )
     elif not provider.HasField("replication_property"):
         raise CtlError("log provider replicated needs --log-replication")
-
-
-def _paired(old: tuple[str, ...], new: tuple[str, ...]) -> list[tuple[str | None, str | None]]:
-    """Lines of the same name side by side."""
-    before, after = ({_name(line): line for line in lines} for lines in (old, new))
-    names = dict.fromkeys([*before, *after])
-    return [(before.get(name), after.get(name)) for name in names]
-
-
-def _line(old: str | None, new: str | None) -> list[str]:
-    if old == new and new is not None:
-        return [new]
-    signed = [("-", old), ("+", new)]
-    return [f"{sign}{_branch(line)}{line}" for sign, line in signed if line is not None]
-
-
-def _branch(line: str) -> str:
-    return "├" if line.startswith(_BRANCHES) else ""
-
-
-def _name(line: str) -> str:
-    return line.partition(":")[0]

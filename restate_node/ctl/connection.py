@@ -21,6 +21,7 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -39,8 +40,13 @@ from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import decode_logs
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.partitions import decode_partition_table
+from restate_node.wire.pb.cluster_ctrl_pb2 import (
+    ClusterStateRequest,
+    GetClusterConfigurationRequest,
+)
+from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration, ClusterState
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus, NodeStatus
-from restate_node.wire.pb.methods import NodeCtlSvc
+from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import GetMetadataRequest, IdentResponse
 from restate_node.wire.storage_codec import CodecError
 
@@ -62,7 +68,7 @@ Metadata = TypeVar("Metadata", NodesConfiguration, Logs, PartitionTable)
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a node says about itself, and the connection that it said it on."""
+    """The identity of a node, and the connection to it."""
 
     link: Link
     ident: IdentResponse
@@ -73,7 +79,7 @@ class Answer:
 
     @property
     def is_young(self) -> bool:
-        """It may belong to a cluster in a moment."""
+        """Whether the node has just started, and may join a cluster in a moment."""
         return self.ident.status == NodeStatus.STARTING_UP and self.ident.age_s < YOUNG_S
 
 
@@ -115,7 +121,7 @@ class Cluster:
     # ------------------------------------------------------------ objects
 
     async def nodes_configuration(self) -> NodesConfiguration:
-        """The newest that the given addresses know."""
+        """The newest nodes configuration of the nodes at the given addresses."""
         if self._nodes is None:
             answers, failures = await self.first_answers(lambda answer: not answer.is_young)
             self._answers = answers
@@ -129,7 +135,7 @@ class Cluster:
         return self._nodes
 
     async def logs(self) -> Logs:
-        """The newest that a majority of the nodes knows, or as many as answer."""
+        """The newest logs metadata among a majority of the nodes, or among all that answer."""
         if self._logs is None:
             self._logs = await self._from_nodes(MetadataKind.LOGS, decode_logs)
             if not self._logs.version:
@@ -137,12 +143,22 @@ class Cluster:
         return self._logs
 
     async def partition_table(self) -> PartitionTable:
-        """The newest that a majority of the nodes knows, or as many as answer."""
+        """The newest partition table among a majority of the nodes, or among all that answer."""
         if self._table is None:
             self._table = await self._from_nodes(
                 MetadataKind.PARTITION_TABLE, decode_partition_table
             )
         return self._table
+
+    async def state(self, timeout_ms: int | None = None) -> ClusterState:
+        """The living nodes and their processors, as an admin node knows them."""
+        method, request = ClusterCtrlSvc.GetClusterState, ClusterStateRequest()
+        return (await self.try_each(method, request, Role.ADMIN, timeout_ms)).cluster_state
+
+    async def configuration(self) -> ClusterConfiguration:
+        """The cluster configuration, as an admin node knows it."""
+        method, request = ClusterCtrlSvc.GetClusterConfiguration, GetClusterConfigurationRequest()
+        return (await self.ask_admin(method, request)).cluster_configuration
 
     async def first_answers(
         self, is_enough: Callable[[Answer], bool]
@@ -160,29 +176,20 @@ class Cluster:
             await asyncio.sleep(ASK_AGAIN_S)
 
     def direct_answers(self) -> Sequence[Answer]:
-        """What the given addresses said about themselves, alive or not."""
+        """The identities of the nodes at the given addresses, alive or not."""
         return self._answers
 
     async def newest_copies(self) -> dict[MetadataKind, bytes]:
-        """Of each object the newest encoding that any node has which answers, alive or not: for
-        who wants to save what can be saved.
-        """
+        """For a recovery: the newest copy of each object, also from nodes that are not alive."""
         links = [self.link(address) for address in self.addresses]
         if self._nodes is not None and not self.single:
             links += self._in_order(self._nodes.members())
         answers, _ = await self._idents(list(dict.fromkeys(links)))
         copies: dict[MetadataKind, bytes] = {}
         for kind in MetadataKind:
-            known = [answer for answer in answers if version_of(answer.ident, kind) > 0]
-            for answer in sorted(known, key=lambda a: version_of(a.ident, kind), reverse=True):
-                request = GetMetadataRequest(kind=int(kind))  # type: ignore[arg-type]
-                try:
-                    copies[kind] = (
-                        await self.call(answer.link, NodeCtlSvc.GetMetadata, request)
-                    ).encoded
-                    break
-                except CallFailed:
-                    continue
+            with suppress(CallsFailed):
+                if found := await self._newest_blob(answers, kind):
+                    _, copies[kind] = found
         return copies
 
     # ------------------------------------------------------------ calls
@@ -225,15 +232,39 @@ class Cluster:
         """The first answer of a node with that role. MUST be safe to repeat: a node that failed
         may have acted. `ends_at_timeout`: when one takes all the time, no other is asked.
         """
-        failures: list[CallFailed] = []
-        for link in await self._candidates(role):
-            try:
-                return await self.call(link, method, request, timeout_ms)
-            except CallFailed as failure:
-                failures.append(failure)
-                if failure.final or (ends_at_timeout and failure.timed_out):
-                    break
-        raise CallsFailed(failures)
+        return await first_success(
+            await self._candidates(role),
+            lambda link: self.call(link, method, request, timeout_ms),
+            lambda failure: failure.final or (ends_at_timeout and failure.timed_out),
+        )
+
+    async def try_if_supported(
+        self, method: UnaryMethod[Request, Response], request: Request, role: Role | None = None
+    ) -> Response | None:
+        """Like `try_each`, but None if the nodes lack the method, as Restate's servers may."""
+        try:
+            return await self.try_each(method, request, role)
+        except CallsFailed as error:
+            if error.is_unknown_method:
+                return None
+            raise
+
+    async def ask_admin(self, method: UnaryMethod[Request, Response], request: Request) -> Response:
+        """`try_each` with the admin nodes."""
+        return await self.try_each(method, request, Role.ADMIN)
+
+    async def ask_nodes(
+        self,
+        nodes: Sequence[Node],
+        method: UnaryMethod[Request, Response],
+        request: Request,
+        timeout_ms: int | None = None,
+    ) -> dict[PlainNodeId, Response | CtlError]:
+        """Call all these nodes at once."""
+        answers = await self.each(
+            nodes, lambda node: self.call(self.link_to(node), method, request, timeout_ms)
+        )
+        return {node.id: answer for node, answer in zip(nodes, answers, strict=True)}
 
     async def follow_any(
         self,
@@ -245,17 +276,13 @@ class Cluster:
         """The stream of the first node with that role that sends one to its end. NOT_FOUND is
         final: no other node is asked then.
         """
-        failures: list[CallFailed] = []
-        for link in await self._candidates(role):
-            try:
-                async with self._under_way:
-                    await link.follow(method, request, on_response)
-                return
-            except CallFailed as failure:
-                failures.append(failure)
-                if failure.final or failure.status == "NOT_FOUND":
-                    break
-        raise CallsFailed(failures)
+        links = await self._candidates(role)
+        async with self._under_way:
+            await first_success(
+                links,
+                lambda link: link.follow(method, request, on_response),
+                lambda failure: failure.final or failure.status == "NOT_FOUND",
+            )
 
     async def collect_from_any(
         self, method: StreamMethod[Request, Response], request: Request, role: Role
@@ -277,7 +304,7 @@ class Cluster:
     async def each(
         self, items: Iterable[Item], ask: Callable[[Item], Awaitable[Result]]
     ) -> list[Result | CtlError]:
-        """Ask about all at once; an error takes the place of its result."""
+        """Call `ask` for all items at once. A CtlError takes the place of its result."""
 
         async def one(item: Item) -> Result | CtlError:
             try:
@@ -388,19 +415,27 @@ class Cluster:
         self, answers: Sequence[Answer], kind: MetadataKind, decode: Callable[[bytes], Metadata]
     ) -> Metadata | None:
         """The newest object of all living nodes; None if no node has one."""
-        known = [a for a in answers if a.alive and version_of(a.ident, kind) > 0]
-        failures: list[CallFailed] = []
-        for answer in sorted(known, key=lambda a: version_of(a.ident, kind), reverse=True):
-            request = GetMetadataRequest(kind=int(kind))  # type: ignore[arg-type]
-            try:
-                response = await self.call(answer.link, NodeCtlSvc.GetMetadata, request)
-            except CallFailed as failure:
-                failures.append(failure)
-                continue
-            return decoded(answer, response.encoded, decode)
-        if failures:
-            raise CallsFailed(failures)
-        return None
+        found = await self._newest_blob([answer for answer in answers if answer.alive], kind)
+        if found is None:
+            return None
+        address, blob = found
+        try:
+            return decode(blob)
+        except CodecError as error:
+            raise CtlError(f"{address} sent an unreadable object: {error}") from None
+
+    async def _newest_blob(
+        self, answers: Sequence[Answer], kind: MetadataKind
+    ) -> tuple[Address, bytes] | None:
+        """Fetch an object from the node with the newest version. None if no node has one."""
+        known = [answer for answer in answers if version_of(answer.ident, kind) > 0]
+        known.sort(key=lambda answer: version_of(answer.ident, kind), reverse=True)
+        request = GetMetadataRequest(kind=int(kind))  # type: ignore[arg-type]
+
+        async def fetch(link: Link) -> tuple[Address, bytes]:
+            return link.address, (await self.call(link, NodeCtlSvc.GetMetadata, request)).encoded
+
+        return await first_success([answer.link for answer in known], fetch) if known else None
 
     def _no_cluster(self, answers: Sequence[Answer]) -> NodesConfiguration:
         """Nodes answer, but none is alive and knows the members."""
@@ -423,32 +458,41 @@ class CallsFailed(CtlError):
         self.failures = tuple(failures)
 
     def last_is(self, status: str) -> bool:
-        """The last node that was asked said this."""
+        """Whether the last failure has this status."""
         return bool(self.failures) and self.failures[-1].status == status
 
     @property
     def timed_out(self) -> bool:
-        """The last node that was asked may still be at it."""
+        """Whether the last call timed out. Its node may still be executing it."""
         return bool(self.failures) and self.failures[-1].timed_out
 
     @property
     def is_unknown_method(self) -> bool:
-        """Every node that answered does not know the call."""
+        """Whether all nodes that answered lack the method."""
         answered = {f.status for f in self.failures if not f.unreachable}
         return answered == {"UNIMPLEMENTED"}
 
     @property
     def may_have_acted(self) -> bool:
-        """Some node may have done it before it fell silent."""
+        """Whether a node may have executed the request without answering."""
         return any(failure.unreachable for failure in self.failures)
 
 
-def decoded(answer: Answer, blob: bytes, decode: Callable[[bytes], Metadata]) -> Metadata:
-    """The object; CtlError if the node sent something else."""
-    try:
-        return decode(blob)
-    except CodecError as error:
-        raise CtlError(f"{answer.link.address} sent an unreadable object: {error}") from None
+async def first_success(
+    links: Iterable[Link],
+    ask: Callable[[Link], Awaitable[Result]],
+    is_final: Callable[[CallFailed], bool] = lambda _: False,
+) -> Result:
+    """Ask one node after the other, until one succeeds or a failure is final: CallsFailed."""
+    failures: list[CallFailed] = []
+    for link in links:
+        try:
+            return await ask(link)
+        except CallFailed as failure:
+            failures.append(failure)
+            if is_final(failure):
+                break
+    raise CallsFailed(failures)
 
 
 def failures_text(what: str, failures: Sequence[CallFailed]) -> str:
@@ -459,7 +503,7 @@ def failures_text(what: str, failures: Sequence[CallFailed]) -> str:
 
 
 def _calls_text(failures: Sequence[CallFailed]) -> str:
-    """Each reason once, with those who gave it: nodes of a cluster tend to agree."""
+    """Each reason once, with the addresses of the nodes that gave it."""
     by_reason: dict[str, list[str]] = {}
     for failure in failures:
         by_reason.setdefault(failure.reason, []).append(failure.address)

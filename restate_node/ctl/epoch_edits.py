@@ -9,16 +9,16 @@ If the controller cannot be notified, it reads the change later by itself, so th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import TypeVar
 
 from restate_node.ctl.columns import Columns, Reply
 from restate_node.ctl.command import Session
-from restate_node.ctl.errors import CtlError, UsageError
-from restate_node.ctl.id_ranges import parse_ids, unknown_text
+from restate_node.ctl.errors import CtlError
+from restate_node.ctl.id_ranges import checked_ids, known_ids
 from restate_node.ctl.metadata_store import edit, epoch_metadata, read
 from restate_node.ctl.render import Json, Report
-from restate_node.types.ids import PartitionId
-from restate_node.types.nodes import Role
+from restate_node.types.ids import PartitionId, Version
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.pb.cluster_ctrl_pb2 import SyncEpochMetadataRequest
 from restate_node.wire.pb.methods import ClusterCtrlSvc
@@ -34,15 +34,8 @@ EpochChange = Callable[[EpochMetadata], EpochMetadata]
 
 async def chosen_partitions(session: Session, ranges: Sequence[str] | None) -> list[PartitionId]:
     """The partitions of the command line, or all; errors name those that do not exist."""
-    try:
-        wanted = parse_ids(ranges or ())
-    except ValueError as error:
-        raise UsageError(str(error)) from None
-    table = await session.cluster.partition_table()
-    problem = unknown_text("partition", wanted, table.partitions)
-    if problem:
-        raise CtlError(problem)
-    return [PartitionId(number) for number in wanted] or sorted(table.partitions)
+    wanted = checked_ids(ranges)
+    return known_ids("partition", wanted, (await session.cluster.partition_table()).partitions)
 
 
 async def read_epochs(session: Session, ranges: Sequence[str] | None) -> list[Epoch]:
@@ -61,24 +54,19 @@ def epochs_report(epochs: Sequence[EpochRow], columns: Columns[EpochRow]) -> Rep
 
 
 async def change_epochs(
-    session: Session, partitions: Sequence[PartitionId], change: EpochChange, done: str
+    session: Session, ranges: Sequence[str], change: EpochChange, done: str
 ) -> Report:
-    """`done` is printed for each, with `{}` for the partition."""
+    """Apply `change`, and increase the version if it had an effect. `done` formats a partition."""
 
     async def one(partition: PartitionId) -> bool:
-        changed = False
-
         def checked(present: EpochMetadata | None) -> EpochMetadata | None:
-            nonlocal changed
             if present is None:
                 raise CtlError(f"partition {partition} has not been created yet: start a worker")
-            result = change(present)
-            changed = result.version != present.version
-            return result if changed else None
+            return next_version(present, change(present))
 
-        await edit(session.cluster, epoch_metadata(partition), checked)
-        return changed
+        return await edit(session.cluster, epoch_metadata(partition), checked)
 
+    partitions = await chosen_partitions(session, ranges)
     answers = await session.cluster.each(partitions, one)
     lines: list[str] = []
     documents: list[Json] = []
@@ -95,11 +83,18 @@ async def change_epochs(
     return Report({"partitions": documents}, tuple(lines), tuple(problems))
 
 
+def next_version(before: EpochMetadata, after: EpochMetadata) -> EpochMetadata | None:
+    """`after` as the version that follows `before`. None if their contents are the same."""
+    if replace(after, version=before.version) == before:
+        return None
+    return replace(after, version=Version(before.version + 1))
+
+
 async def tell_controller(session: Session, partitions: Sequence[PartitionId]) -> list[str]:
-    """A line if it could not be told."""
+    """Ask the controller to read the changes. Returns a line for the operator if that fails."""
     request = SyncEpochMetadataRequest(partition_ids=partitions)
     try:
-        await session.cluster.try_each(ClusterCtrlSvc.SyncEpochMetadata, request, Role.ADMIN)
+        await session.cluster.ask_admin(ClusterCtrlSvc.SyncEpochMetadata, request)
     except CtlError:
         return [NOT_TOLD]
     return []

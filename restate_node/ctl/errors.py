@@ -6,6 +6,9 @@ the request, 2 for a wrong command line. The line names the request, the error, 
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
+
 from restate_node.runtime.terminal import visible
 
 CONNECTION_REFUSED = "unavailable: connection refused"
@@ -17,6 +20,15 @@ class CtlError(Exception):
 
 class UsageError(CtlError):
     """The command line is wrong: nothing was sent; exit code 2."""
+
+
+@contextmanager
+def parsing(what: str = "") -> Generator[None]:
+    """Turn a ValueError into a UsageError that begins with `what`, such as an option's name."""
+    try:
+        yield
+    except ValueError as error:
+        raise UsageError(f"{what}: {error}" if what else str(error)) from None
 
 
 class NotProvisioned(CtlError):
@@ -37,22 +49,22 @@ class CallFailed(CtlError):
 
     @property
     def unreachable(self) -> bool:
-        """The node is not worth asking again."""
+        """Whether the node gave no answer, so that this command does not ask it again."""
         return self.status in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
 
     @property
     def refused(self) -> bool:
-        """Nothing listens there, or not yet."""
+        """Whether the connection was refused. The node may still be starting."""
         return self.status == "UNAVAILABLE" and self.reason == CONNECTION_REFUSED
 
     @property
     def timed_out(self) -> bool:
-        """The node took the call and is perhaps still at it."""
+        """Whether the call timed out. The node may still be executing it."""
         return self.status == "DEADLINE_EXCEEDED"
 
     @property
     def final(self) -> bool:
-        """What was asked is wrong on every node."""
+        """Whether every other node would reject the request, too."""
         return self.status in ("FAILED_PRECONDITION", "OUT_OF_RANGE")
 
 
@@ -61,5 +73,5 @@ class ReaderLeft(Exception):
 
 
 def one_line(text: str) -> str:
-    """The text without line breaks, and without anything else that a terminal obeys."""
+    """The text without line breaks and control characters."""
     return visible(" ".join(text.split()))

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
+from typing import TypeVar, cast
+
+from restate_node.ctl.errors import CtlError, parsing
 
 IDS_MAX = 65536
 """Ids that one command line may name."""
 
 _RANGE = re.compile(r"([0-9]{1,10})(?:-([0-9]{1,10}))?")
+
+Id = TypeVar("Id", bound=int)
 
 
 def parse_ids(texts: Iterable[str]) -> tuple[int, ...]:
@@ -20,6 +25,19 @@ def parse_ids(texts: Iterable[str]) -> tuple[int, ...]:
             raise ValueError(f"invalid range '{text}': at most {IDS_MAX} ids may be named at once")
         found.update(dict.fromkeys(range(first, last + 1)))
     return tuple(found)
+
+
+def checked_ids(ranges: Iterable[str] | None) -> tuple[int, ...]:
+    """The ids of a command line. Raises UsageError."""
+    with parsing():
+        return parse_ids(ranges or ())
+
+
+def known_ids(noun: str, wanted: Sequence[int], known: Collection[Id]) -> list[Id]:
+    """The wanted ids, or all known ones without any. CtlError names those that do not exist."""
+    if problem := unknown_text(noun, wanted, known):
+        raise CtlError(problem)
+    return cast("list[Id]", list(wanted)) or sorted(known)
 
 
 def ranges_text(ids: Iterable[int]) -> str:
@@ -35,12 +53,12 @@ def ranges_text(ids: Iterable[int]) -> str:
 
 def unknown_text(noun: str, wanted: Iterable[int], known: Iterable[int]) -> str | None:
     """`log 99 not found: known logs are 0-3`; None if all are known."""
-    known_ids = set(known)
-    missing = [number for number in wanted if number not in known_ids]
+    present = set(known)
+    missing = [number for number in wanted if number not in present]
     if not missing:
         return None
     subject = noun if len(missing) == 1 else f"{noun}s"
-    there = f"known {noun}s are {ranges_text(known_ids)}" if known_ids else f"there are no {noun}s"
+    there = f"known {noun}s are {ranges_text(present)}" if present else f"there are no {noun}s"
     return f"{subject} {ranges_text(missing)} not found: {there}"
 
 

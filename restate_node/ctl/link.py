@@ -12,10 +12,11 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import grpc.aio
 
@@ -37,36 +38,28 @@ _OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # nodes are dialled directly, whatever the shell's proxy is
 )
 NOT_A_NODE = "no Restate node answers there: use a node's advertised address, by default port 5122"
-_CONNECT_TEXTS = (
-    (re.compile(r"Failed parsing HTTP/2|http1\.x server|GOAWAY", re.I), NOT_A_NODE),
-    (re.compile(r"Connection refused", re.I), CONNECTION_REFUSED),
-    (
-        re.compile(r"Domain name not found|resolving|name resolution|not known", re.I),
-        "unavailable: the host name is unknown",
+_CONNECT_TEXTS = {
+    r"Failed parsing HTTP/2|http1\.x server|GOAWAY": NOT_A_NODE,
+    r"Connection refused": CONNECTION_REFUSED,
+    r"Domain name not found|resolving|name resolution|not known": (
+        "unavailable: the host name is unknown"
     ),
-    (re.compile(r"No such file", re.I), "unavailable: there is no such socket"),
-    (
-        re.compile(r"CERTIFICATE_VERIFY_FAILED", re.I),
-        "unavailable: no trusted authority has signed its certificate: name one with --tls-ca",
+    r"No such file": "unavailable: there is no such socket",
+    r"CERTIFICATE_VERIFY_FAILED": (
+        "unavailable: no trusted authority has signed its certificate: name one with --tls-ca"
     ),
-    (
-        re.compile(r"Hostname Verification|does not match|Peer name", re.I),
-        "unavailable: its certificate is for another name: use an address that it names",
+    r"Hostname Verification|does not match|Peer name": (
+        "unavailable: its certificate is for another name: use an address that it names"
     ),
-    (
-        re.compile(r"security handshaker", re.I),
-        "unavailable: the files of --tls-ca, --tls-cert or --tls-key are not usable",
+    r"security handshaker": (
+        "unavailable: the files of --tls-ca, --tls-cert or --tls-key are not usable"
     ),
-    (
-        re.compile(r"WRONG_VERSION_NUMBER", re.I),
-        "unavailable: the port speaks plaintext: use http://",
+    r"WRONG_VERSION_NUMBER": "unavailable: the port speaks plaintext: use http://",
+    r"Socket closed|Connection reset": (
+        "unavailable: the connection was closed: the port may require https://, or --tls-cert"
     ),
-    (
-        re.compile(r"Socket closed|Connection reset", re.I),
-        "unavailable: the connection was closed: the port may require https://, or --tls-cert",
-    ),
-    (re.compile(r"Permission denied", re.I), "unavailable: permission to the socket is denied"),
-)
+    r"Permission denied": "unavailable: permission to the socket is denied",
+}
 _HTTP_STATUS = re.compile(r"Received http2 header with status: (\d+)")
 _LAST_ERROR = re.compile(r"last error: [A-Z_]+: (.*)")
 
@@ -103,49 +96,24 @@ class Link:
         request: Request,
         timeout_ms: int | None = None,
     ) -> Response:
-        """The response; CallFailed. Safe to repeat only if the method is."""
-        await self._connect()
-        stub = self._channel.unary_unary(
-            method.path,
-            request_serializer=method.request.SerializeToString,
-            response_deserializer=method.response.FromString,
-        )
+        """Call a method once. Raises CallFailed."""
         limit_ms = timeout_ms or self._timeouts.request_ms
-        try:
-            return cast(Response, await stub(request, **self._about(method.path, limit_ms)))
-        except grpc.aio.AioRpcError as error:
-            self._connected = False
-            raise self._failure(error, limit_ms) from None
+        async with self._calling(method, request, limit_ms) as call:
+            return await call
 
     async def collect(
-        self,
-        method: StreamMethod[Request, Response],
-        request: Request,
-        timeout_ms: int | None = None,
+        self, method: StreamMethod[Request, Response], request: Request
     ) -> list[Response]:
-        """All responses of a call that has several; CallFailed, also if they are too many."""
-        await self._connect()
-        stub = self._channel.unary_stream(
-            method.path,
-            request_serializer=method.request.SerializeToString,
-            response_deserializer=method.response.FromString,
-        )
-        limit_ms = timeout_ms or self._timeouts.request_ms
+        """All responses of a stream. Raises CallFailed, also if they are too large."""
         found: list[Response] = []
         left = COLLECTED_BYTES_MAX
-        try:
-            async for response in stub(request, **self._about(method.path, limit_ms)):
+        async with self._calling(method, request, self._timeouts.request_ms) as stream:
+            async for response in stream:
                 found.append(response)
                 left -= response.ByteSize()
                 if left < 0:
-                    raise CallFailed(
-                        str(self.address),
-                        "RESOURCE_EXHAUSTED",
-                        f"the answer is larger than {COLLECTED_BYTES_MAX} bytes: ask for less",
-                    )
-        except grpc.aio.AioRpcError as error:
-            self._connected = False
-            raise self._failure(error, limit_ms) from None
+                    reason = f"the answer is larger than {COLLECTED_BYTES_MAX} bytes: ask for less"
+                    raise CallFailed(str(self.address), "RESOURCE_EXHAUSTED", reason)
         return found
 
     async def follow(
@@ -154,38 +122,49 @@ class Link:
         request: Request,
         on_response: Callable[[Response], None],
     ) -> None:
-        """A stream of responses, to its end; CallFailed, also when nothing is heard for as long as
-        a call may take.
-        """
-        await self._connect()
+        """Read a stream to its end. The timeout applies to each response. Raises CallFailed."""
         limit_ms = self._timeouts.request_ms
-        stream = self._channel.unary_stream(
-            method.path,
-            request_serializer=method.request.SerializeToString,
-            response_deserializer=method.response.FromString,
-        )(request, **self._about(method.path, None))
         try:
-            while True:
-                async with asyncio.timeout(limit_ms / 1000):
-                    response = await stream.read()
-                if not isinstance(response, method.response):
-                    return  # the library's mark for the end
-                on_response(response)
-        except grpc.aio.AioRpcError as error:
-            self._connected = False
-            raise self._failure(error, limit_ms) from None
+            async with self._calling(method, request, None) as stream:
+                while True:
+                    async with asyncio.timeout(limit_ms / 1000):
+                        response = await stream.read()
+                    if not isinstance(response, method.response):
+                        return  # the library's mark for the end
+                    on_response(response)
         except TimeoutError:
             reason = f"no answer for {limit_ms} ms (--request-timeout)"
             raise CallFailed(str(self.address), "DEADLINE_EXCEEDED", reason) from None
-        finally:
-            stream.cancel()
 
     async def close(self) -> None:
         """Ends the connection and the calls on it."""
         await self._channel.close()
 
+    @asynccontextmanager
+    async def _calling(
+        self,
+        method: UnaryMethod[Request, Any] | StreamMethod[Request, Any],
+        request: Request,
+        limit_ms: int | None,
+    ) -> AsyncGenerator[Any]:
+        """Start a call, and cancel it after the block. Errors of gRPC become CallFailed."""
+        await self._connect()
+        channel = self._channel
+        kind = channel.unary_stream if isinstance(method, StreamMethod) else channel.unary_unary
+        stub = kind(method.path, method.request.SerializeToString, method.response.FromString)
+        call = stub(request, **self._about(method.path, limit_ms))
+        try:
+            yield call
+        except grpc.aio.AioRpcError as error:
+            self._connected = False
+            status, details = str(error.code().name), str(error.details() or "")
+            reason = reason_text(status, details, limit_ms or self._timeouts.request_ms)
+            raise CallFailed(str(self.address), status, reason) from None
+        finally:
+            call.cancel()
+
     def _about(self, path: str, limit_ms: int | None) -> dict[str, Any]:
-        """What goes with a call: its limit, and that this tool knows the cluster's secret."""
+        """The timeout of a call, and the header that proves knowledge of the cluster secret."""
         about: dict[str, Any] = {} if limit_ms is None else {"timeout": limit_ms / 1000}
         if self._secret is not None:
             shown = self._secret.call_header(path, int(time.time()))
@@ -210,18 +189,13 @@ class Link:
             self._connected = True
 
     async def _settled(self) -> None:
-        """The connection is up, or was refused; then the call itself brings the reason."""
+        """Wait until the connection is up or has failed. The call then reports the reason."""
         connectivity = grpc.ChannelConnectivity
         while True:
             state = self._channel.get_state(try_to_connect=True)
             if state in (connectivity.READY, connectivity.TRANSIENT_FAILURE):
                 return
             await self._channel.wait_for_state_change(state)
-
-    def _failure(self, error: grpc.aio.AioRpcError, limit_ms: int) -> CallFailed:
-        status = str(error.code().name)
-        reason = reason_text(status, str(error.details() or ""), limit_ms)
-        return CallFailed(str(self.address), status, reason)
 
 
 def _channel(address: Address, tls: Credentials) -> Any:
@@ -263,8 +237,8 @@ def _unavailable_text(details: str) -> str:
     """Only texts of the client itself are rewritten; a node's own words are passed on."""
     from_client = re.match(r"failed to connect|errors resolving|DNS resolution", details, re.I)
     if from_client or "Failed parsing HTTP/2" in details:
-        for pattern, text in _CONNECT_TEXTS:
-            if pattern.search(details):
+        for pattern, text in _CONNECT_TEXTS.items():
+            if re.search(pattern, details, re.I):
                 return text
         if matched := _LAST_ERROR.search(details):
             details = matched[1]

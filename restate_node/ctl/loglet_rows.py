@@ -13,17 +13,20 @@ few lines:
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from operator import attrgetter
 
-from restate_node.ctl.columns import Column, Columns, Reply
+from restate_node.ctl.columns import Column, Columns, Reply, successes
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.render import Cell, CellLike, Json, Style, Table
-from restate_node.types.ids import PlainNodeId, loglet_text, plain_text
+from restate_node.types.ids import PlainNodeId, loglet_text, nodes_text, plain_text
 from restate_node.types.logs import Logs, ReplicatedParams, ReplicatedSegment
 from restate_node.wire.pb.log_server_common_pb2 import (
     Digest,
+    DigestEntry,
     LogletInfo,
     RecordStatus,
     Status,
@@ -34,8 +37,9 @@ MISSING = ""
 
 _SYMBOLS = {RecordStatus.EXISTS: "X", RecordStatus.ARCHIVED: "A", RecordStatus.TRIMMED: "T"}
 
+_first_offset = attrgetter("from_offset")
+
 Infos = Mapping[PlainNodeId, "LogletInfo | CtlError"]
-Digests = Mapping[PlainNodeId, "Digest | CtlError"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +53,7 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """Offsets from first to last with the same picture on every node."""
+    """Consecutive offsets that have the same status on each log server."""
 
     first: int
     last: int
@@ -80,15 +84,14 @@ def find_loglet(loglet: int, logs: Logs) -> Found:
 
 
 def loglet_lines(found: Found, observed_tail: int | None = None) -> tuple[str, ...]:
-    """What the metadata says of it."""
+    """The parameters of a loglet, one per line."""
     params = found.params
-    nodes = ", ".join(plain_text(node) for node in sorted(params.nodeset))
     values = {
         "Loglet Id": f"{loglet_text(params.loglet_id)} (raw={params.loglet_id})",
         "Used in": f"LogId={found.log} at Segment={found.segment}",
         "Sequencer": str(params.sequencer),
         "Replication": str(params.replication),
-        "Nodeset": f"[{nodes}]",
+        "Nodeset": nodes_text(params.nodeset),
     }
     if observed_tail is not None:
         values["Observed Global Tail"] = str(observed_tail)
@@ -97,7 +100,7 @@ def loglet_lines(found: Found, observed_tail: int | None = None) -> tuple[str, .
 
 
 def loglet_document(found: Found) -> dict[str, Json]:
-    """The same as JSON."""
+    """The parameters of a loglet as JSON."""
     params = found.params
     return {
         "loglet_id": loglet_text(params.loglet_id),
@@ -127,7 +130,7 @@ def replies(infos: Infos) -> list[Reply[PlainNodeId, LogletInfo]]:
 
 
 def checked_info(info: LogletInfo) -> LogletInfo:
-    """CtlError unless the log server could say."""
+    """Raise CtlError unless the log server answered OK."""
     if info.header.status != Status.OK:
         raise CtlError(f"the log server answers {Status.Name(info.header.status)}")
     return info
@@ -135,7 +138,7 @@ def checked_info(info: LogletInfo) -> LogletInfo:
 
 def offset_range(infos: Infos, first: int | None, last: int | None) -> range:
     """The offsets worth asking for: between the trim points and the local tails."""
-    answered = [info for info in infos.values() if not isinstance(info, CtlError)]
+    answered = successes(infos).values()
     if not answered:
         return range(0)
     lowest = min(info.trim_point for info in answered) + 1
@@ -143,19 +146,16 @@ def offset_range(infos: Infos, first: int | None, last: int | None) -> range:
     return range(max(lowest, first or 0), min(highest, last or highest) + 1)
 
 
-def runs_of(digests: Digests, offsets: range) -> list[Run]:
-    """The picture of these offsets, in runs."""
-    if not offsets:
-        return []
-    starts = {offsets.start, offsets.stop}
-    for digest in digests.values():
-        if not isinstance(digest, CtlError):
-            starts |= {entry.from_offset for entry in digest.entries}
-            starts |= {entry.to_offset + 1 for entry in digest.entries}
-    lookups = [_Lookup(digests[node]) for node in sorted(digests)]
+def runs_of(digests: Sequence[Digest | None], offsets: range) -> list[Run]:
+    """Divide the offsets into runs. A digest is None if its log server did not answer."""
+    stored = [None if one is None else sorted(one.entries, key=_first_offset) for one in digests]
+    starts = {offsets.start}
+    for entries in filter(None, stored):
+        starts |= {entry.from_offset for entry in entries}
+        starts |= {entry.to_offset + 1 for entry in entries}
     runs: list[Run] = []
-    for first, after in pairwise(sorted(start for start in starts if start in _closed(offsets))):
-        symbols = tuple(lookup.at(first) for lookup in lookups)
+    for first, after in pairwise([*sorted(at for at in starts if at in offsets), offsets.stop]):
+        symbols = tuple(_symbol(entries, first) for entries in stored)
         if runs and runs[-1].symbols == symbols:
             runs[-1] = Run(runs[-1].first, after - 1, symbols)
         else:
@@ -198,28 +198,10 @@ def run_documents(runs: Sequence[Run], nodes: Sequence[PlainNodeId], copies: int
     ]
 
 
-class _Lookup:
-    """Symbols of one node by ascending offset."""
-
-    def __init__(self, digest: Digest | CtlError) -> None:
-        self._known = not isinstance(digest, CtlError)
-        self._entries = (
-            []
-            if isinstance(digest, CtlError)
-            else sorted((e.from_offset, e.to_offset, e.status) for e in digest.entries)
-        )
-        self._next = 0
-
-    def at(self, offset: int) -> str:
-        """The symbol there; offsets MUST ascend from call to call."""
-        if not self._known:
-            return UNKNOWN
-        while self._next < len(self._entries) and self._entries[self._next][1] < offset:
-            self._next += 1
-        if self._next == len(self._entries) or self._entries[self._next][0] > offset:
-            return MISSING
-        return _SYMBOLS.get(self._entries[self._next][2], UNKNOWN)
-
-
-def _closed(offsets: range) -> range:
-    return range(offsets.start, offsets.stop + 1)
+def _symbol(entries: Sequence[DigestEntry] | None, offset: int) -> str:
+    if entries is None:
+        return UNKNOWN
+    index = bisect_right(entries, offset, key=_first_offset) - 1
+    if index < 0 or entries[index].to_offset < offset:
+        return MISSING
+    return _SYMBOLS.get(entries[index].status, UNKNOWN)

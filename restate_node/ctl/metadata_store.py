@@ -61,13 +61,13 @@ def epoch_metadata(partition: PartitionId) -> StoredObject[EpochMetadata]:
 
 
 async def read(cluster: Cluster, stored: StoredObject[Value]) -> Value | None:
-    """None if there is no such object; CtlError."""
+    """The decoded object, or None if there is none. Raises CtlError."""
     found = await read_blob(cluster, stored.key)
     return None if found is None else _decoded(stored, found)
 
 
 async def read_blob(cluster: Cluster, key: str) -> bytes | None:
-    """As it is stored; CtlError."""
+    """The stored bytes, or None if there are none. Raises CtlError."""
     response = await cluster.try_each(MetadataProxySvc.Get, GetRequest(key=key))
     return response.value.bytes if response.HasField("value") else None
 
@@ -76,20 +76,19 @@ async def edit(
     cluster: Cluster,
     stored: StoredObject[Value],
     change: Callable[[Value | None], Value | None],
-) -> None:
-    """Write what `change` makes of the object; None leaves it as it is.
+) -> bool:
+    """Write the result of `change`, unless it is None. Returns whether it was written.
 
-    Safe to repeat. CtlError says if the write may have happened; `change` may
-    raise its own.
+    Safe to repeat. Raises CtlError, which says whether the write may have happened.
     """
     pause_ms: float = PAUSE_MS
     for _ in range(EDIT_ATTEMPTS_MAX):
         found = await read_blob(cluster, stored.key)
         changed = change(None if found is None else _decoded(stored, found))
         if changed is None:
-            return
+            return False
         if await put_blob(cluster, stored.key, found, stored.encode(changed)):
-            return
+            return True
         await asyncio.sleep(pause_ms / 1000)
         pause_ms = min(PAUSE_MS_MAX, pause_ms * PAUSE_GROWTH)
     raise CtlError(f"{stored.key} keeps changing: nothing was written, try again")

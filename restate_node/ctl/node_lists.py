@@ -4,22 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.types.ids import PlainNodeId, parse_plain_node_id, plain_text
-from restate_node.types.nodes import Node, NodesConfiguration
+from restate_node.types.nodes import Node, NodesConfiguration, Role
 
 
 def parse_nodes(texts: Iterable[str]) -> tuple[PlainNodeId, ...]:
     """The nodes, each once, in the order given; UsageError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
-    try:
+    with parsing("invalid node"):
         return tuple(dict.fromkeys(parse_plain_node_id(part) for part in parts))
-    except ValueError as error:
-        raise UsageError(f"invalid node: {error}") from None
 
 
 def parse_node(text: str) -> PlainNodeId:
-    """Exactly one; UsageError."""
+    """Exactly one node. Raises UsageError."""
     nodes = parse_nodes([text])
     if len(nodes) != 1:
         raise UsageError(f"invalid node '{text}': name one node, such as N1")
@@ -29,7 +27,7 @@ def parse_node(text: str) -> PlainNodeId:
 def known_nodes(
     wanted: Sequence[PlainNodeId], configuration: NodesConfiguration
 ) -> tuple[Node, ...]:
-    """The members; CtlError names one that is none."""
+    """The members with these ids. Raises CtlError for an unknown id."""
     found: list[Node] = []
     for node_id in wanted:
         node = configuration.node(node_id)
@@ -38,3 +36,10 @@ def known_nodes(
             raise CtlError(f"{plain_text(node_id)} was not found in the cluster: it has {members}")
         found.append(node)
     return tuple(found)
+
+
+def check_role(nodes: Iterable[Node], role: Role, advice: str = "choose another node") -> None:
+    """Raise CtlError if one of the nodes lacks the role."""
+    for node in nodes:
+        if not node.has_role(role):
+            raise CtlError(f"{plain_text(node.id)} does not have the role {role.value}: {advice}")

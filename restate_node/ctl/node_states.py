@@ -11,13 +11,14 @@ restarts or changes in between, the command fails, and the operator repeats it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from operator import attrgetter
 
 from restate_node.ctl.command import Session
-from restate_node.ctl.connection import CallsFailed
+from restate_node.ctl.epoch_edits import read_epochs
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.metadata_store import NODES, edit, epoch_metadata, read
+from restate_node.ctl.metadata_store import NODES, edit
 from restate_node.ctl.node_lists import known_nodes
 from restate_node.ctl.render import Cell, Json, Report, Style
 from restate_node.types.ids import PlainNodeId, Version, plain_text
@@ -34,63 +35,36 @@ from restate_node.types.storage_rules import (
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import PlanStorageStatesRequest, PlanWorkerStatesRequest
 
-FORCE_HELP = "Dangerous: leave out the safety checks. Records may be lost, logs may stop."
 FORCE_HINT = "; --force does it all the same"
 
 
-@dataclass(frozen=True, slots=True)
-class Changed:
-    """One node whose state was set; the texts are those of the states."""
-
-    node: str
-    before: str
-    after: str
-    warnings: tuple[str, ...] = ()
-
-
 async def set_storage_states(
-    session: Session, wanted: Sequence[PlainNodeId], state: StorageState, *, force: bool
-) -> list[Changed]:
-    """Check and write; CtlError says what is not safe."""
+    session: Session, wanted: Sequence[PlainNodeId], state: StorageState, line: str, *, force: bool
+) -> Report:
+    """Raises CtlError if the change is unsafe. `line` is as in `_set_states`."""
     nodes = known_nodes(wanted, await session.cluster.nodes_configuration())
     warnings: tuple[str, ...] = ()
     if not force:
         _refuse(unsafe_storage_change(node, state) for node in nodes)
         warnings = await _check_logs(session, nodes, state)
-    judged = {node.current_generation: node for node in nodes}
-
-    def change(node: Node) -> Node:
-        before = judged[node.current_generation].storage_state
-        _unchanged(node, node.storage_state in (before, state))
-        return replace(node, storage_state=state)
-
-    await _edit(session, nodes, change)
-    after = state.value
-    changed = [Changed(plain_text(n.id), n.storage_state.value, after) for n in nodes]
-    return [replace(one, warnings=warnings) for one in changed]
+    return await _set_states(session, nodes, state, line, warnings)
 
 
 async def set_worker_states(
     session: Session, wanted: Sequence[PlainNodeId], state: WorkerState, *, force: bool
-) -> list[Changed]:
-    """Check and write; CtlError says what is not safe."""
+) -> Report:
+    """Raises CtlError if the change is unsafe."""
     nodes = known_nodes(wanted, await session.cluster.nodes_configuration())
     if not force:
         _refuse(unsafe_worker_change(node, state) for node in nodes)
         await _check_partitions(session, nodes, state)
-    judged = {node.current_generation: node for node in nodes}
-
-    def change(node: Node) -> Node:
-        before = judged[node.current_generation].worker_state
-        _unchanged(node, node.worker_state in (before, state))
-        return replace(node, worker_state=state)
-
-    await _edit(session, nodes, change)
-    return [Changed(plain_text(n.id), n.worker_state.value, state.value) for n in nodes]
+    return await _set_states(
+        session, nodes, state, "{} worker-state has been updated from {} to {}"
+    )
 
 
 async def remove_nodes(session: Session, wanted: Sequence[PlainNodeId]) -> tuple[PlainNodeId, ...]:
-    """Check, ask, and leave tombstones; CtlError says what a node is still needed for."""
+    """Replace nodes by tombstones after a question. Raises CtlError if one is still needed."""
     cluster = session.cluster
     configuration = await cluster.nodes_configuration()
     wanted = [node for node in wanted if not configuration.is_tombstone(node)]
@@ -121,24 +95,9 @@ async def remove_nodes(session: Session, wanted: Sequence[PlainNodeId]) -> tuple
 
 
 def storage_cell(state: str) -> Cell:
-    """Coloured unless it is the usual one."""
+    """A storage state, coloured unless it is read-write."""
     styles = {StorageState.READ_WRITE: Style.PLAIN, StorageState.DATA_LOSS: Style.BAD}
     return Cell(state, styles.get(StorageState(state), Style.WARNING))
-
-
-def state_line(changed: Changed, what: str) -> str:
-    """`N2 storage-state has been updated from read-write to read-only`."""
-    return f"{changed.node} {what} has been updated from {changed.before} to {changed.after}"
-
-
-def states_report(changed: Sequence[Changed], lines: Iterable[str]) -> Report:
-    """The lines, then what the operator should know."""
-    warnings = tuple(dict.fromkeys(text for one in changed for text in one.warnings))
-    document: Json = {
-        "nodes": [{"node": c.node, "before": c.before, "after": c.after} for c in changed],
-        "warnings": warnings,
-    }
-    return Report(document, (*lines, *(f"Warning: {text}" for text in warnings)))
 
 
 def lost_nodesets(
@@ -166,21 +125,17 @@ def lost_nodesets(
 async def _check_logs(
     session: Session, nodes: Sequence[Node], state: StorageState
 ) -> tuple[str, ...]:
-    """Warnings; CtlError if logs could not go on or records might be lost."""
+    """Returns warnings. Raises CtlError if logs would stop, or records might be lost."""
     changing = [node.id for node in nodes if node.storage_state is not state]
     if state is StorageState.READ_WRITE or not changing:
         return ()
     configuration = await session.cluster.nodes_configuration()
     _refuse([lost_nodesets(configuration, await session.cluster.logs(), changing)])
     request = PlanStorageStatesRequest(nodes=changing, storage_state=state.value)
-    try:
-        plan = await session.cluster.try_each(OperatorSvc.PlanStorageStates, request)
-    except CallsFailed as error:
-        if error.is_unknown_method:
-            return ()
-        raise
-    _refuse([f"{plan.refusal}{FORCE_HINT}" if plan.HasField("refusal") else None])
-    return tuple(plan.warnings)
+    plan = await session.cluster.try_if_supported(OperatorSvc.PlanStorageStates, request)
+    if plan is not None and plan.HasField("refusal"):
+        raise CtlError(f"{plan.refusal}{FORCE_HINT}")
+    return () if plan is None else tuple(plan.warnings)
 
 
 async def _check_partitions(session: Session, nodes: Sequence[Node], state: WorkerState) -> None:
@@ -197,24 +152,18 @@ async def _check_partitions(session: Session, nodes: Sequence[Node], state: Work
             text = "Safety-check failed: lost the ability to place partitions"
             raise CtlError(f"{text}: {lacking}{FORCE_HINT}")
     request = PlanWorkerStatesRequest(nodes=changing, worker_state=state.value)
-    try:
-        plan = await session.cluster.try_each(OperatorSvc.PlanWorkerStates, request)
-    except CallsFailed as error:
-        if error.is_unknown_method:
-            return
-        raise
-    _refuse([f"{plan.refusal}{FORCE_HINT}" if plan.HasField("refusal") else None])
+    plan = await session.cluster.try_if_supported(OperatorSvc.PlanWorkerStates, request)
+    if plan is not None and plan.HasField("refusal"):
+        raise CtlError(f"{plan.refusal}{FORCE_HINT}")
 
 
 async def _refuse_replicas(session: Session, nodes: Sequence[Node]) -> None:
     """CtlError if a partition still runs on one of these nodes."""
     if not any(node.has_role(Role.WORKER) for node in nodes):
         return
-    cluster = session.cluster
-    partitions = sorted((await cluster.partition_table()).partitions)
-    found = await cluster.each(partitions, lambda p: read(cluster, epoch_metadata(p)))
     leaving = {node.id for node in nodes}
-    for partition, metadata in zip(partitions, found, strict=True):
+    for epoch in await read_epochs(session, None):
+        partition, metadata = epoch.subject, epoch.answer
         if isinstance(metadata, CtlError):
             raise metadata
         if metadata is not None and (needed := sorted(leaving & metadata.replicas)):
@@ -233,33 +182,36 @@ def _refuse(reasons: Iterable[str | None]) -> None:
 # ---------------------------------------------------------------- write
 
 
-async def _edit(
-    session: Session, nodes: Sequence[Node], change_one: Callable[[Node], Node]
-) -> None:
-    """One new version with all of them, or none if nothing differs."""
+async def _set_states(
+    session: Session,
+    nodes: Sequence[Node],
+    state: StorageState | WorkerState,
+    line: str,
+    warnings: Sequence[str] = (),
+) -> Report:
+    """Write all states in one version. `line` formats a node, its old state and the new one."""
+    field = "storage_state" if isinstance(state, StorageState) else "worker_state"
+    state_of = attrgetter(field)
 
     def change(present: NodesConfiguration | None) -> NodesConfiguration | None:
-        result = configuration = _existing(present)
-        for judged in nodes:
-            node = configuration.find(judged.current_generation)
+        before = _existing(present)
+        for checked in nodes:
+            name, node = plain_text(checked.id), before.find(checked.current_generation)
             if node is None:
-                name = plain_text(judged.id)
                 raise CtlError(f"{name} restarted or was removed meanwhile: try again")
-            if (changed := change_one(node)) != node:
-                result = result.updated(changed, configuration.modified_at)
-        if result is configuration:
-            return None
-        return replace(result, version=Version(configuration.version + 1))
+            if state_of(node) not in (state_of(checked), state):
+                raise CtlError(f"the state of {name} changed meanwhile: try again")
+        after = before.edited([n.id for n in nodes], lambda node: replace(node, **{field: state}))
+        return None if after == before else replace(after, version=Version(before.version + 1))
 
     await edit(session.cluster, NODES, change)
+    rows = [(plain_text(node.id), state_of(node).value, state.value) for node in nodes]
+    documents: Json = [{"node": node, "before": old, "after": new} for node, old, new in rows]
+    lines = (*(line.format(*row) for row in rows), *(f"Warning: {text}" for text in warnings))
+    return Report({"nodes": documents, "warnings": warnings}, lines)
 
 
 def _existing(present: NodesConfiguration | None) -> NodesConfiguration:
     if present is None:
         raise CtlError("the cluster has no nodes configuration: provision it first")
     return present
-
-
-def _unchanged(node: Node, as_judged: bool) -> None:
-    if not as_judged:
-        raise CtlError(f"the state of {plain_text(node.id)} changed meanwhile: try again")

@@ -13,9 +13,12 @@ from restate_node.runtime.terminal import visible
 QUIET_REPORTS: Final = 10
 """So many reports, a second apart, make one line for a reader that is no terminal."""
 
+WIDTH = 30
+_ERASE = "\r\x1b[K"
+
 
 class Progress:
-    """Of one piece of work. Call `show` with each report and `end` once."""
+    """The progress of one task in percent. Call `show` with each report and `end` once."""
 
     def __init__(self, label: str) -> None:
         self._label = visible(label)
@@ -33,7 +36,39 @@ class Progress:
         self._reports += 1
 
     def end(self, outcome: str) -> None:
-        """The last word on it."""
+        """Print the outcome, and end the line."""
         start = "\r" if self._is_terminal else ""
         sys.stderr.write(f"{start}{self._label}: {visible(outcome):<6}\n")
         sys.stderr.flush()
+
+
+def bar_line(title: str, done: int, total: int, detail: str = "") -> str:
+    """`Copying ███████░░░░  64 % 640/1000 records`; full when there is nothing to do."""
+    share = 1.0 if total <= 0 else min(1.0, done / total)
+    filled = int(share * WIDTH)
+    bar = "█" * filled + "░" * (WIDTH - filled)
+    line = f"{title} {bar} {int(share * 100):3} % {done}/{total}"
+    return f"{line} {detail}" if detail else line
+
+
+class ProgressBar:
+    """A line that only terminals show. Call `clear` before printing anything else."""
+
+    def __init__(self) -> None:
+        self._visible = sys.stderr.isatty()
+        self._drawn = ""
+
+    def draw(self, line: str) -> None:
+        """Replaces what was drawn before."""
+        line = visible(line)
+        if self._visible and line != self._drawn:
+            sys.stderr.write(_ERASE + line)
+            sys.stderr.flush()
+            self._drawn = line
+
+    def clear(self) -> None:
+        """Leaves an empty line behind."""
+        if self._drawn:
+            sys.stderr.write(_ERASE)
+            sys.stderr.flush()
+            self._drawn = ""

@@ -72,6 +72,12 @@ class Report:
     problems: tuple[str, ...] = ()
 
 
+def draft_report(document: Json, pretty: bool) -> Report:
+    """A report whose text is the document, indented or on one line."""
+    text = json.dumps(document, indent=2) if pretty else json.dumps(document, separators=(",", ":"))
+    return Report(document, (text,))
+
+
 def render_json(document: Json) -> str:
     """The document as indented JSON."""
     return json.dumps(document, indent=2, ensure_ascii=False) + "\n"

@@ -8,20 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
-from typing import TYPE_CHECKING
+from typing import Annotated
+
+import typer
 
 from restate_node.ctl.address import DEFAULT_ADDRESS, Address, parse_address, parse_addresses
-from restate_node.ctl.errors import UsageError
+from restate_node.ctl.errors import UsageError, parsing
 from restate_node.ctl.times import TimeFormat
 from restate_node.types.cluster_secret import ClusterSecret
-
-if TYPE_CHECKING:
-    from typing import Any
 
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"
 TLS_CA_VARIABLE = "RESTATECTL_TLS_CA"
 SECRET_VARIABLE = "RESTATE_CLUSTER_SECRET"
-"""That of the nodes: there is no option, because others can read command lines."""
+"""The cluster secret has no option, because other users can read command lines."""
 CI_VARIABLE = "CI"
 CONNECT_TIMEOUT_MS_DEFAULT = 3_000
 REQUEST_TIMEOUT_MS_DEFAULT = 13_000
@@ -34,17 +33,56 @@ TIMEOUT_MS_MAX = 3_600_000
 class GivenOptions:
     """The options of one or more levels of the command line; None and False: not given there."""
 
-    address: tuple[str, ...] | None = None
-    single_address: str | None = None
-    yes: bool = False
-    json: bool = False
-    connect_timeout: int | None = None
-    request_timeout: int | None = None
-    time_format: TimeFormat | None = None
-    tls_ca: str | None = None
-    tls_cert: str | None = None
-    tls_key: str | None = None
-    insecure_skip_tls_verify: bool = False
+    address: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--address",
+            "-s",
+            "--addresses",
+            "--server",
+            metavar="LIST",
+            help="Comma-separated addresses: host:port, http[s]://host:port/ or unix:/path. "
+            "One reachable node is enough to find the others. "
+            f"[env: {ADDRESS_VARIABLE}; default: http://localhost:5122/]",
+        ),
+    ] = None
+    single_address: Annotated[
+        str | None,
+        typer.Option("--single-address", "-S", metavar="ADDRESS", help="Ask only this node."),
+    ] = None
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Answer yes to every question. [env: CI]")
+    ] = False
+    json: Annotated[bool, typer.Option("--json", help="Print one JSON document.")] = False
+    connect_timeout: Annotated[
+        int | None,
+        typer.Option(min=1, max=TIMEOUT_MS_MAX, metavar="MS", help="Per node. [default: 3000]"),
+    ] = None
+    request_timeout: Annotated[
+        int | None,
+        typer.Option(min=1, max=TIMEOUT_MS_MAX, metavar="MS", help="Per call. [default: 13000]"),
+    ] = None
+    time_format: Annotated[
+        TimeFormat | None, typer.Option(help="The format of times. [default: human]")
+    ] = None
+    tls_ca: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE",
+            help="Authorities that sign certificates of nodes, for https:// addresses. "
+            f"[env: {TLS_CA_VARIABLE}; default: those of the system]",
+        ),
+    ] = None
+    tls_cert: Annotated[
+        str | None, typer.Option(metavar="FILE", help="Client certificate, if nodes require one.")
+    ] = None
+    tls_key: Annotated[
+        str | None, typer.Option(metavar="FILE", help="Private key of --tls-cert.")
+    ] = None
+    insecure_skip_tls_verify: Annotated[
+        bool,
+        typer.Option("--insecure-skip-tls-verify", help="Dangerous: accept any certificate."),
+    ] = False
 
     def then(self, inner: GivenOptions) -> GivenOptions:
         """These options, overridden by those of an inner level."""
@@ -54,7 +92,7 @@ class GivenOptions:
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """How this tool and the nodes know each other. Names of PEM files, for https:// addresses."""
+    """The PEM files for https:// addresses, and the cluster secret."""
 
     ca: str | None = None
     """Authorities to trust; None: those of the system."""
@@ -80,7 +118,7 @@ class Settings:
 
     @staticmethod
     def of(given: GivenOptions, environment: Mapping[str, str]) -> Settings:
-        """UsageError says which option is wrong."""
+        """Apply defaults and variables. Raises UsageError, which names the wrong option."""
         if given.address is not None and given.single_address is not None:
             raise UsageError("--address and --single-address exclude each other: give one of them")
         if (given.tls_cert is None) != (given.tls_key is None):
@@ -106,32 +144,10 @@ class Settings:
         )
 
 
-def given_options(values: Mapping[str, Any]) -> GivenOptions:
-    """From the values of one level of the command line."""
-    given = dict(values)
-    address = given.pop("address", None)
-    return GivenOptions(address=tuple(address) if address else None, **given)
-
-
 def _addresses(given: GivenOptions, environment: Mapping[str, str]) -> tuple[Address, ...]:
     if given.single_address is not None:
-        return (_checked("--single-address", given.single_address),)
-    if given.address is not None:
-        return _checked_list("--address", list(given.address))
-    if variable := environment.get(ADDRESS_VARIABLE):
-        return _checked_list(ADDRESS_VARIABLE, [variable])
-    return (parse_address(DEFAULT_ADDRESS),)
-
-
-def _checked(option: str, text: str) -> Address:
-    try:
-        return parse_address(text)
-    except ValueError as error:
-        raise UsageError(f"{option}: {error}") from None
-
-
-def _checked_list(option: str, texts: list[str]) -> tuple[Address, ...]:
-    try:
-        return parse_addresses(texts)
-    except ValueError as error:
-        raise UsageError(f"{option}: {error}") from None
+        with parsing("--single-address"):
+            return (parse_address(given.single_address),)
+    with parsing("--address" if given.address else ADDRESS_VARIABLE):
+        default = environment.get(ADDRESS_VARIABLE) or DEFAULT_ADDRESS
+        return parse_addresses(given.address or [default])

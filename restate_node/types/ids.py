@@ -11,6 +11,7 @@ at no cost at run time.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NewType
 
@@ -58,6 +59,11 @@ def parse_plain_node_id(text: str) -> PlainNodeId:
 def plain_text(node: PlainNodeId) -> str:
     """The text form of a plain node id, such as `N1`."""
     return f"N{node}"
+
+
+def nodes_text(nodes: Iterable[PlainNodeId]) -> str:
+    """`[N1, N2]`, ordered by id."""
+    return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"
 
 
 def loglet_id(log: LogId, segment: SegmentIndex) -> LogletId:

@@ -13,7 +13,7 @@ from ctl_fake_node import Refusal, members
 from ctl_operable import Ctl, Operable, ctl
 
 from restate_node.ctl.commands.loglet_repair import progress_line
-from restate_node.ctl.progress_bar import bar_line
+from restate_node.ctl.progress import bar_line
 from restate_node.types.ids import LogId, SegmentIndex, loglet_id
 from restate_node.types.nodes import Role, StorageState
 from restate_node.wire.pb.methods import OperatorSvc

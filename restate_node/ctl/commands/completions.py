@@ -18,15 +18,13 @@ app = noun("Completion of commands in shells.")
 @command(app, "generate")
 async def generate(
     session: Session,
-    shell: Annotated[Shell | None, typer.Argument(help="Else that of $SHELL.")] = None,
+    shell: Annotated[Shell | None, typer.Argument(help="Default: $SHELL.")] = None,
 ) -> Report:
-    """Print the script that makes a shell complete `restatectl`. No node is asked.
+    """Print the script that makes a shell complete `restatectl`. This needs no cluster.
 
-    \b
     Example:
       restatectl completions generate bash > ~/.local/share/bash-completion/completions/restatectl
 
-    \b
     JSON:
       {"shell", "script"}
     """

@@ -12,6 +12,15 @@ from typing import Annotated
 
 import typer
 
+from restate_node.ctl.arguments import (
+    DryRun,
+    LogProvider,
+    LogReplication,
+    NodesetSize,
+    PartitionCount,
+    PartitionReplication,
+    Replication,
+)
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.configuration_edit import (
     PROVIDERS,
@@ -24,13 +33,10 @@ from restate_node.ctl.configuration_rows import configuration_document, configur
 from restate_node.ctl.connection import CallsFailed
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.metadata_store import MAYBE_WRITTEN
-from restate_node.ctl.plan_rows import log_rows, partition_rows, plan_blocks, plan_documents
+from restate_node.ctl.plan_rows import LOG_PLANS, PARTITION_PLANS, plan_blocks
 from restate_node.ctl.render import Block, Json, Report
 from restate_node.types.nodes import Role
-from restate_node.wire.pb.cluster_ctrl_pb2 import (
-    GetClusterConfigurationRequest,
-    SetClusterConfigurationRequest,
-)
+from restate_node.wire.pb.cluster_ctrl_pb2 import SetClusterConfigurationRequest
 from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
 from restate_node.wire.pb.operator_pb2 import (
@@ -39,82 +45,52 @@ from restate_node.wire.pb.operator_pb2 import (
     SetConfigurationRequest,
 )
 
-PARTITIONS_MAX = 65_535
-NODESET_SIZE_MAX = 128
-
 app = noun("The configuration of the cluster: partitions, replication, log provider.")
 
 
 @command(app, "get")
 async def get_configuration(session: Session) -> Report:
-    """Partitions and their replication, provider and replication of logs.
+    """Show the number and replication of partitions, and the provider and replication of logs.
 
     Partition replication * means on every worker; nodeset size 0 means as the replication needs.
 
-    \b
     Example:
       restatectl config get
 
-    \b
     JSON:
       {"num_partitions", "partition_replication", "provider", "log_replication",
        "target_nodeset_size"}; partition_replication null means every worker
     """
-    return configuration_report(await _current(session))
+    return configuration_report(await session.cluster.configuration())
 
 
 @command(app, "set")
 async def set_configuration(
     session: Session,
-    replication: Annotated[
-        str | None,
-        typer.Option("--replication", "-r", metavar="R", help="Of logs and partitions."),
-    ] = None,
-    log_replication: Annotated[
-        str | None,
-        typer.Option("--log-replication", metavar="R", help="Copies of a record: 2, {zone: 2}."),
-    ] = None,
-    partition_replication: Annotated[
-        str | None,
-        typer.Option("--partition-replication", metavar="R", help="Processors of a partition."),
-    ] = None,
-    log_provider: Annotated[
-        str | None, typer.Option("--log-provider", help="replicated or local.")
-    ] = None,
-    log_default_nodeset_size: Annotated[
-        int | None,
-        typer.Option(
-            "--log-default-nodeset-size", min=0, max=NODESET_SIZE_MAX, help="0: as needed."
-        ),
-    ] = None,
-    num_partitions: Annotated[
-        int | None,
-        typer.Option(
-            "--num-partitions", "-n", min=1, max=PARTITIONS_MAX, help="Only while there are none."
-        ),
-    ] = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Show the plan for every log; change nothing.")
-    ] = False,
+    replication: Replication = None,
+    log_replication: LogReplication = None,
+    partition_replication: PartitionReplication = None,
+    log_provider: LogProvider = None,
+    log_default_nodeset_size: NodesetSize = None,
+    num_partitions: PartitionCount = None,
+    dry_run: DryRun = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Also what the nodes cannot satisfy yet.")
+        bool, typer.Option("--force", help="Set it even if the cluster has too few nodes for it.")
     ] = False,
 ) -> Report:
-    """Change the configuration: shows the difference, asks, and sets it.
+    """Change the configuration, after showing the difference and asking for confirmation.
 
-    Logs and partitions follow by themselves. What the nodes of the cluster cannot satisfy is
-    refused, since logs would stop; --force sets it all the same.
+    The cluster then moves logs and partitions as needed. Without --force, the command refuses a
+    replication that the nodes cannot satisfy, because logs would stop.
 
-    \b
     Examples:
       restatectl config set --log-replication 2 --partition-replication 2
       restatectl config set --replication 3 --dry-run
 
-    \b
     JSON:
       {"outcome", "configuration", "plan": {"refusal", "logs": [{"id", "now", "then", "why"}],
        "partitions": […]}}; outcome is changed, unchanged or dry-run; plan is null if the cluster
-       has no plans; then is null for what stays
+       has no plans; then is null if a log or partition does not move
     """
     if replication is not None and (log_replication or partition_replication):
         raise UsageError("--replication sets both: leave out --log- and --partition-replication")
@@ -131,7 +107,7 @@ async def set_configuration(
     )
     if wanted.is_nothing:
         raise UsageError("say what to change: see `restatectl config set --help`")
-    before = await _current(session)
+    before = await session.cluster.configuration()
     return await _change(session, before, edited(before, wanted), dry_run=dry_run, force=force)
 
 
@@ -147,7 +123,10 @@ async def _change(
     if not lines:
         text = "Nothing to change: the configuration is so already."
         return outcome_report("unchanged", after, None, (*configuration_lines(after), "", text))
-    plan = await _plan(session, after)
+    request = PlanConfigurationRequest(configuration=after)
+    plan = await session.cluster.try_if_supported(
+        OperatorSvc.PlanConfiguration, request, Role.ADMIN
+    )
     if dry_run:
         blocks = (*lines, *_plan_blocks(plan), "", "Dry run: nothing was changed.")
         return outcome_report("dry-run", after, plan, blocks)
@@ -159,7 +138,7 @@ async def _change(
 
 
 def configuration_report(configuration: ClusterConfiguration) -> Report:
-    """The block of the operations page."""
+    """The report of `config get`."""
     return Report(configuration_document(configuration), configuration_lines(configuration))
 
 
@@ -169,7 +148,7 @@ def outcome_report(
     plan: PlanConfigurationResponse | None,
     blocks: tuple[Block, ...],
 ) -> Report:
-    """What became of it; a refused dry run is a failure."""
+    """The report of `config set`. A dry run fails if the change would be refused."""
     document: Json = {
         "outcome": outcome,
         "configuration": configuration_document(configuration),
@@ -194,36 +173,16 @@ def _refusal(plan: PlanConfigurationResponse) -> str:
 def _plan_document(plan: PlanConfigurationResponse) -> Json:
     return {
         "refusal": plan.refusal if plan.HasField("refusal") else None,
-        "logs": plan_documents(log_rows(plan.logs)),
-        "partitions": plan_documents(partition_rows(plan.partitions)),
+        "logs": LOG_PLANS.documents(plan.logs),
+        "partitions": PARTITION_PLANS.documents(plan.partitions),
     }
 
 
 def _plan_blocks(plan: PlanConfigurationResponse | None) -> tuple[Block, ...]:
     if plan is None:
         return ("", "The nodes of this cluster make no plans.")
-    logs = plan_blocks("log", log_rows(plan.logs))
-    return (*logs, *plan_blocks("partition", partition_rows(plan.partitions)))
-
-
-async def _current(session: Session) -> ClusterConfiguration:
-    response = await session.cluster.try_each(
-        ClusterCtrlSvc.GetClusterConfiguration, GetClusterConfigurationRequest(), Role.ADMIN
-    )
-    return response.cluster_configuration
-
-
-async def _plan(
-    session: Session, configuration: ClusterConfiguration
-) -> PlanConfigurationResponse | None:
-    """None if the cluster cannot say: it consists of other servers."""
-    request = PlanConfigurationRequest(configuration=configuration)
-    try:
-        return await session.cluster.try_each(OperatorSvc.PlanConfiguration, request, Role.ADMIN)
-    except CallsFailed as error:
-        if error.is_unknown_method:
-            return None
-        raise
+    logs = plan_blocks("log", LOG_PLANS, plan.logs)
+    return (*logs, *plan_blocks("partition", PARTITION_PLANS, plan.partitions))
 
 
 async def _set(session: Session, configuration: ClusterConfiguration, *, force: bool) -> None:
@@ -231,10 +190,10 @@ async def _set(session: Session, configuration: ClusterConfiguration, *, force: 
     try:
         if force:
             request = SetConfigurationRequest(configuration=configuration, force=True)
-            await cluster.try_each(OperatorSvc.SetConfiguration, request, Role.ADMIN)
+            await cluster.ask_admin(OperatorSvc.SetConfiguration, request)
         else:
             standard = SetClusterConfigurationRequest(cluster_configuration=configuration)
-            await cluster.try_each(ClusterCtrlSvc.SetClusterConfiguration, standard, Role.ADMIN)
+            await cluster.ask_admin(ClusterCtrlSvc.SetClusterConfiguration, standard)
     except CallsFailed as error:
         if error.may_have_acted:
             raise CtlError(f"{error}; {MAYBE_WRITTEN} (`restatectl config get`)") from None

@@ -12,17 +12,27 @@ from typing import Annotated
 
 import typer
 
+from restate_node.ctl.arguments import LSN_MAX, DraftVersion, Pretty, Ranges
 from restate_node.ctl.command import Session, command
-from restate_node.ctl.commands.logs import app, checked_ids, known_logs
+from restate_node.ctl.commands.logs import app
 from restate_node.ctl.configuration_edit import parse_replication
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.errors import CtlError, UsageError, parsing
+from restate_node.ctl.id_ranges import checked_ids, known_ids
 from restate_node.ctl.node_lists import known_nodes, parse_node, parse_nodes
-from restate_node.ctl.render import Json, Report
-from restate_node.types.ids import LogId, PlainNodeId, loglet_text
-from restate_node.types.logs import Chain, ProviderKind, ReplicatedParams
-from restate_node.types.nodes import Role
+from restate_node.ctl.render import Json, Report, draft_report
+from restate_node.types.ids import (
+    GenerationalNodeId,
+    LogId,
+    SegmentIndex,
+    Version,
+    loglet_id,
+    loglet_text,
+)
+from restate_node.types.logs import Chain, Logs, ProviderKind, ReplicatedParams, ReplicatedSegment
+from restate_node.types.offsets import OLDEST_LSN
+from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.replication import ReplicationProperty
-from restate_node.wire.logs import decode_replicated_params
+from restate_node.wire.logs import decode_replicated_params, encode_logs
 from restate_node.wire.pb.cluster_ctrl_pb2 import (
     ChainExtension,
     SealAndExtendChainRequest,
@@ -33,55 +43,53 @@ from restate_node.wire.pb.cluster_ctrl_pb2 import (
 )
 from restate_node.wire.pb.common_pb2 import NodeId
 from restate_node.wire.pb.methods import ClusterCtrlSvc
-from restate_node.wire.storage_codec import CodecError
+from restate_node.wire.storage_codec import CodecError, decode_any
 
 __all__ = ["app"]
 
-LSN_MAX = (1 << 63) - 1
 DEFAULT_REASON = "sealed by an operator"
 
 Outcome = tuple[tuple[str, ...], Json]
 """Lines and the document of one log."""
 
-_RANGES = typer.Argument(metavar="RANGES", help="Log ids: 0, 1-4 or 0-3,7.")
+LastSegment = Annotated[
+    int | None,
+    typer.Option("--segment-index", "-i", min=0, help="Fail unless this is the last segment."),
+]
+Reason = Annotated[str, typer.Option(help="A note that is stored with the seal.")]
 
 
 @command(app, "reconfigure")
 async def reconfigure(
     session: Session,
     log_id: Annotated[
-        list[str], typer.Option("--log-id", "-l", metavar="RANGES", help="0, 1-4 or 0-3,7.")
+        list[str], typer.Option("--log-id", "-l", metavar="RANGES", help="Such as 0 or 0-3,7.")
     ],
     provider: Annotated[
-        str | None, typer.Option("--provider", "-p", help="replicated, the only one there is.")
+        str | None, typer.Option("--provider", "-p", help="Only replicated is supported.")
     ] = None,
-    segment_index: Annotated[
-        int | None,
-        typer.Option("--segment-index", "-i", min=0, help="Only if this is the last segment."),
-    ] = None,
+    segment_index: LastSegment = None,
     min_version: Annotated[
-        int, typer.Option("--min-version", "-m", min=1, help="Of the logs that the node has.")
+        int, typer.Option("--min-version", "-m", min=1, help="Wait for this version of the logs.")
     ] = 1,
     replication: Annotated[
-        str | None, typer.Option("--replication", metavar="R", help="Copies of a record.")
+        str | None, typer.Option(metavar="R", help="Copies of each record.")
     ] = None,
     nodeset: Annotated[
-        list[str] | None, typer.Option("--nodeset", metavar="NODES", help="N1,N2,N4 or 1,2,4.")
+        list[str] | None, typer.Option(metavar="NODES", help="Log servers, such as N1,N2,N4.")
     ] = None,
     sequencer: Annotated[
-        str | None, typer.Option("--sequencer", metavar="NODE", help="Such as N1.")
+        str | None, typer.Option(metavar="NODE", help="The node that orders records, such as N1.")
     ] = None,
 ) -> Report:
-    """Seal the last segment of logs, and open the next one there.
+    """Seal the last segment of each log, and open a new segment.
 
-    What is left out is chosen by the rules for new segments.
+    The cluster chooses the parameters that you leave out.
 
-    \b
     Examples:
       restatectl logs reconfigure --log-id 0-3
       restatectl logs reconfigure -l 0 --replication 2 --nodeset N1,N2,N4 --sequencer N1
 
-    \b
     JSON:
       {"logs": [{"id", "segment", "sealed": {"index", "tail_lsn", "loglet_id"}, "error"}]}
     """
@@ -91,19 +99,22 @@ async def reconfigure(
     writer = None if sequencer is None else parse_node(sequencer)
     copies = parse_replication("--replication", replication)
     logs = await session.cluster.logs()
-    ids = known_logs(checked_ids(log_id), logs)
+    ids = known_ids("log", checked_ids(log_id), logs.chains)
     configuration = await session.cluster.nodes_configuration()
     known_nodes([*members, *([] if writer is None else [writer])], configuration)
 
     async def one(log: LogId) -> Outcome:
         chain = logs.chains[log]
-        index = chain.tail.index if segment_index is None else segment_index
-        extension = _extension(index, copies, members, writer)
+        extension = ChainExtension(
+            segment_index=chain.tail.index if segment_index is None else segment_index,
+            provider=ProviderKind.REPLICATED.value,
+            replication=None if copies is None else {"replication_property": str(copies)},
+            sequencer=None if writer is None else NodeId(id=writer),
+            nodeset=[NodeId(id=node) for node in members],
+        )
         request = SealAndExtendChainRequest(log_id=log, extension=extension)
         request.min_version.value = min_version
-        response = await session.cluster.try_each(
-            ClusterCtrlSvc.SealAndExtendChain, request, Role.ADMIN
-        )
+        response = await session.cluster.ask_admin(ClusterCtrlSvc.SealAndExtendChain, request)
         return _reconfigured(log, chain, response)
 
     return await _each(session, ids, "reconfigure", one)
@@ -112,30 +123,20 @@ async def reconfigure(
 @command(app, "seal")
 async def seal(
     session: Session,
-    ranges: Annotated[list[str], _RANGES],
-    segment_index: Annotated[
-        int | None,
-        typer.Option("--segment-index", "-i", min=0, help="Only if this is the last segment."),
-    ] = None,
-    reason: Annotated[str, typer.Option("--reason", help="Kept with the chain.")] = DEFAULT_REASON,
+    ranges: Ranges,
+    segment_index: LastSegment = None,
+    reason: Reason = DEFAULT_REASON,
 ) -> Report:
     """Seal logs. The next append opens a new segment.
 
-    \b
     Example:
       restatectl logs seal 0-3 --reason maintenance
 
-    \b
     JSON:
       {"logs": [{"id", "tail_lsn", "error"}]}
     """
-    ids = known_logs(checked_ids(ranges), await session.cluster.logs())
-    request = SealChainRequest(segment_index=segment_index, context=_context(reason))
-
-    async def one(log: LogId) -> Outcome:
-        return await _seal(session, log, request)
-
-    return await _each(session, ids, "seal", one)
+    ids = known_ids("log", checked_ids(ranges), (await session.cluster.logs()).chains)
+    return await _seal(session, ids, reason, segment_index=segment_index)
 
 
 @command(app, "forced-seal")
@@ -143,72 +144,94 @@ async def forced_seal(
     session: Session,
     log_id: Annotated[int, typer.Argument(metavar="LOG_ID", min=0)],
     tail_lsn: Annotated[int, typer.Argument(metavar="LSN", min=1, max=LSN_MAX)],
-    reason: Annotated[str, typer.Option("--reason", help="Kept with the chain.")] = DEFAULT_REASON,
+    reason: Reason = DEFAULT_REASON,
 ) -> Report:
     """Seal a log at a given LSN, without proof. Records at and above it are lost permanently.
 
-    For logs whose log servers are lost and cannot prove the end. Asks twice.
+    Use it if too many log servers are lost to find the tail. It asks for confirmation twice.
 
-    \b
     Example:
       restatectl logs forced-seal 0 1234
 
-    \b
     JSON:
       {"logs": [{"id", "tail_lsn", "error"}]}
     """
-    ids = known_logs([log_id], await session.cluster.logs())
+    ids = known_ids("log", [log_id], (await session.cluster.logs()).chains)
     session.show(f"Log {log_id} will end at LSN {tail_lsn}, whatever its log servers hold.")
     session.require("Seal it there?")
     session.require(f"Records of log {log_id} at LSN {tail_lsn} and above will be LOST. Go on?")
-    request = SealChainRequest(context=_context(reason), tail_lsn=tail_lsn)
-
-    async def one(log: LogId) -> Outcome:
-        return await _seal(session, log, request)
-
-    return await _each(session, ids, "seal", one)
+    return await _seal(session, ids, reason, tail_lsn=tail_lsn)
 
 
 @command(app, "trim")
 async def trim(
     session: Session,
-    ranges: Annotated[list[str], _RANGES],
+    ranges: Ranges,
     trim_point: Annotated[
         int,
         typer.Option(
-            "--trim-point", "-t", min=1, max=LSN_MAX, metavar="LSN", help="The last LSN to forget."
+            "--trim-point", "-t", min=1, max=LSN_MAX, metavar="LSN", help="The last LSN to delete."
         ),
     ],
 ) -> Report:
-    """Forget the records of logs up to an LSN, included; at most up to their tails.
+    """Delete the records of logs up to and including an LSN, at most up to their tails.
 
     A replica that has not applied them needs a snapshot afterwards: compare `partitions list`.
 
-    \b
     Example:
       restatectl logs trim 0-3 --trim-point 1000
 
-    \b
     JSON:
       {"logs": [{"id", "trim_point", "error"}]}
     """
-    ids = known_logs(checked_ids(ranges), await session.cluster.logs())
+    ids = known_ids("log", checked_ids(ranges), (await session.cluster.logs()).chains)
 
     async def one(log: LogId) -> Outcome:
         request = TrimLogRequest(log_id=log, trim_point=trim_point)
-        await session.cluster.try_each(ClusterCtrlSvc.TrimLog, request, Role.ADMIN)
+        await session.cluster.ask_admin(ClusterCtrlSvc.TrimLog, request)
         return (f"Submitted for log {log}",), {"id": log, "trim_point": trim_point, "error": None}
 
     return await _each(session, ids, "trim", one)
 
 
-async def _each(
+@command(app, "generate-metadata")
+async def generate_metadata(
     session: Session,
-    ids: Sequence[LogId],
-    verb: str,
-    one: Callable[[LogId], Awaitable[Outcome]],
+    replication: Annotated[
+        str, typer.Option("--replication", "-r", metavar="R", help="Copies of each record.")
+    ],
+    nodeset: Annotated[list[str], typer.Option(metavar="NODES", help="Log servers: N1,N2,N4.")],
+    sequencer: Annotated[str, typer.Option(metavar="NODE", help="Node and generation: N1:1.")],
+    num_logs: Annotated[int, typer.Option("--num-logs", "-n", min=0, max=PARTITIONS_MAX)],
+    version: DraftVersion = 2,
+    pretty: Pretty = False,
 ) -> Report:
-    """Lines of those that went well, problems of the others."""
+    """Print log metadata in JSON, a draft for `restatectl metadata put -k bifrost_config`.
+
+    Every log gets one empty segment on the same nodes. This needs no cluster.
+
+    Example:
+      restatectl logs generate-metadata -r 2 --nodeset N1,N2,N3 --sequencer N1:1 -n 8
+
+    JSON:
+      the metadata itself
+    """
+    with parsing("--replication"):
+        copies = ReplicationProperty.parse(replication)
+    with parsing("--sequencer"):
+        writer = GenerationalNodeId.parse(sequencer)
+    nodes, index = parse_nodes(nodeset), SegmentIndex(0)
+    chains: dict[LogId, Chain] = {}
+    for log in map(LogId, range(num_logs)):
+        params = ReplicatedParams(loglet_id(log, index), writer, copies, nodes)
+        chains[log] = Chain((ReplicatedSegment(OLDEST_LSN, index, params),))
+    return draft_report(decode_any(encode_logs(Logs(Version(version), chains))), pretty)
+
+
+async def _each(
+    session: Session, ids: Sequence[LogId], verb: str, one: Callable[[LogId], Awaitable[Outcome]]
+) -> Report:
+    """Call `one` for all logs at once. Each failure becomes a problem of the report."""
     lines: list[str] = []
     documents: list[Json] = []
     problems: list[str] = []
@@ -223,33 +246,21 @@ async def _each(
     return Report({"logs": documents}, tuple(lines), tuple(problems))
 
 
-async def _seal(session: Session, log: LogId, template: SealChainRequest) -> Outcome:
-    request = SealChainRequest(log_id=log)
-    request.MergeFrom(template)
-    request.log_id = log
-    response = await session.cluster.try_each(ClusterCtrlSvc.SealChain, request, Role.ADMIN)
-    tail = response.tail_offset
-    lines = (f"✅ Log {log} has been sealed", f" └ Tail LSN: {tail}")
-    return lines, {"id": log, "tail_lsn": tail, "error": None}
+async def _seal(
+    session: Session,
+    ids: Sequence[LogId],
+    reason: str,
+    segment_index: int | None = None,
+    tail_lsn: int | None = None,
+) -> Report:
+    async def one(log: LogId) -> Outcome:
+        request = SealChainRequest(log_id=log, segment_index=segment_index, tail_lsn=tail_lsn)
+        request.context.update(source="restatectl", reason=reason)
+        tail = (await session.cluster.ask_admin(ClusterCtrlSvc.SealChain, request)).tail_offset
+        lines = (f"✅ Log {log} has been sealed", f" └ Tail LSN: {tail}")
+        return lines, {"id": log, "tail_lsn": tail, "error": None}
 
-
-def _context(reason: str) -> dict[str, str]:
-    return {"source": "restatectl", "reason": reason}
-
-
-def _extension(
-    index: int,
-    replication: ReplicationProperty | None,
-    nodeset: Sequence[PlainNodeId],
-    sequencer: PlainNodeId | None,
-) -> ChainExtension:
-    extension = ChainExtension(segment_index=index, provider=ProviderKind.REPLICATED.value)
-    if replication is not None:
-        extension.replication.replication_property = str(replication)
-    if sequencer is not None:
-        extension.sequencer.id = sequencer
-    extension.nodeset.extend(NodeId(id=node) for node in nodeset)
-    return extension
+    return await _each(session, ids, "seal", one)
 
 
 def _reconfigured(log: LogId, chain: Chain, response: SealAndExtendChainResponse) -> Outcome:

@@ -9,16 +9,18 @@ interrupted, the repair goes on. Starting the command again shows the progress o
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from typing import Annotated
 
 import typer
 
+from restate_node.ctl.arguments import DryRun
 from restate_node.ctl.columns import Column, Columns
 from restate_node.ctl.command import Session, command
 from restate_node.ctl.commands.replicated_loglet import app
 from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.ctl.node_lists import known_nodes, parse_node
-from restate_node.ctl.progress_bar import ProgressBar, bar_line
+from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
+from restate_node.ctl.progress import ProgressBar, bar_line
 from restate_node.ctl.render import Block, Json, Report
 from restate_node.types.ids import LogletId, PlainNodeId, loglet_text, plain_text
 from restate_node.types.nodes import Node, Role, StorageState
@@ -50,27 +52,22 @@ MISSING = Columns[MissingRecords](
 @command(app, "repair", MISSING)
 async def repair(
     session: Session,
-    node: Annotated[str, typer.Option("--node", metavar="NODE", help="The log server: 3 or N3.")],
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Say what is missing; change nothing.")
-    ] = False,
+    node: Annotated[str, typer.Option(metavar="NODE", help="The log server: 3 or N3.")],
+    dry_run: DryRun = False,
 ) -> Report:
     """Verify a log server, copy what it lacks from its peers, and make it read-write again.
 
-    The node must run. One that lost its data does so only with the option
-    `log-server.repair-after-data-loss = true` (RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS); until
-    it is repaired it takes no records.
+    The node must be running. If it has lost its data, it starts only with the option
+    `log-server.repair-after-data-loss = true` (RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS), and
+    accepts no new records until it is repaired.
+    The repair first moves logs off the node. It overwrites nothing: if a record differs between
+    log servers or has no copy left, the command reports it, and the storage state stays. You can
+    interrupt and repeat the command at any time.
 
-    Logs are moved off the node first. Nothing is overwritten: a record that differs between log
-    servers, or of which no copy is left, is named, and the node stays as it is. May be repeated and
-    interrupted at any time.
-
-    \b
     Examples:
       restatectl replicated-loglet repair --node N3 --dry-run
       restatectl replicated-loglet repair --node N3
 
-    \b
     JSON:
       {"node", "dry_run", "outcome", "before", "after", "loglets", "records", "copied", "bytes",
        "logs_closed", "missing": [{{columns}}],
@@ -78,7 +75,7 @@ async def repair(
     """
     number = parse_node(node)
     (member,) = known_nodes([number], await session.cluster.nodes_configuration())
-    _check_role(member)
+    check_role([member], Role.LOG_SERVER)
     bar = ProgressBar()
     try:
         progress = await _to_its_end(session, member, dry_run, bar)
@@ -88,7 +85,7 @@ async def repair(
 
 
 def repair_report(node: PlainNodeId, progress: RepairProgress) -> Report:
-    """What was done, or would be."""
+    """The result of a repair or of its dry run."""
     name = plain_text(node)
     document: Json = {
         "node": name,
@@ -105,12 +102,11 @@ def repair_report(node: PlainNodeId, progress: RepairProgress) -> Report:
         "problems": list(progress.problems),
     }
     problems = tuple(f"{name} cannot be repaired: {text}" for text in progress.problems)
-    blocks = _dry_blocks(name, progress) if progress.dry_run else _blocks(name, progress)
-    return Report(document, blocks, problems)
+    return Report(document, tuple(_blocks(name, progress)), problems)
 
 
 def progress_line(name: str, progress: RepairProgress) -> str:
-    """The bar of this moment."""
+    """The progress bar."""
     title = f"{PHASES.get(progress.phase, 'Ending')} {name}"
     megabytes = progress.bytes_copied / 1_000_000
     detail = f"records, {progress.records_copied} copied ({megabytes:.1f} MB)"
@@ -159,46 +155,28 @@ def _not_started(member: Node, failure: CallFailed) -> str:
     return str(failure)
 
 
-def _check_role(member: Node) -> None:
-    if not member.has_role(Role.LOG_SERVER):
-        name = plain_text(member.id)
-        raise CtlError(f"{name} does not have the role log-server: choose another node")
-
-
 # ---------------------------------------------------------------- showing
 
 
-def _blocks(name: str, progress: RepairProgress) -> tuple[Block, ...]:
+def _blocks(name: str, progress: RepairProgress) -> Iterator[Block]:
     before, after = progress.storage_state_before, progress.storage_state
-    if progress.phase == "done" and before == "read-write":
-        return (f"{name} is read-write already: nothing to repair",)
-    lines: list[Block] = []
-    if progress.logs_closed:
-        lines.append(f"Logs moved off {name} first: {_numbers(progress)}")
-    megabytes = progress.bytes_copied / 1_000_000
-    lines.append(
+    moved = ", ".join(str(log) for log in sorted(progress.logs_closed))
+    verified = (
         f"{progress.records_checked} of {progress.records_total} records in "
-        f"{progress.loglets_total} loglets verified, {progress.records_copied} copied "
-        f"({megabytes:.1f} MB)"
+        f"{progress.loglets_total} loglets verified"
     )
-    if progress.phase == "done":
-        lines.append(f"✅ Node {name} storage-state updated from {before} to {after}")
-    return tuple(lines)
-
-
-def _dry_blocks(name: str, progress: RepairProgress) -> tuple[Block, ...]:
-    lines: list[Block] = []
-    if progress.logs_closed:
-        lines.append(f"Logs that would be moved off {name} first: {_numbers(progress)}")
-    if progress.missing:
-        lines.append(MISSING.table(progress.missing))
-    lines.append(
-        f"{progress.records_checked} of {progress.records_total} records in "
-        f"{progress.loglets_total} loglets verified, {progress.records_copied} would be copied; "
-        "nothing was changed"
-    )
-    return tuple(lines)
-
-
-def _numbers(progress: RepairProgress) -> str:
-    return ", ".join(str(log) for log in sorted(progress.logs_closed))
+    if progress.dry_run:
+        if moved:
+            yield f"Logs that would be moved off {name} first: {moved}"
+        if progress.missing:
+            yield MISSING.table(progress.missing)
+        yield f"{verified}, {progress.records_copied} would be copied; nothing was changed"
+    elif progress.phase == "done" and before == "read-write":
+        yield f"{name} is read-write already: nothing to repair"
+    else:
+        if moved:
+            yield f"Logs moved off {name} first: {moved}"
+        megabytes = progress.bytes_copied / 1_000_000
+        yield f"{verified}, {progress.records_copied} copied ({megabytes:.1f} MB)"
+        if progress.phase == "done":
+            yield f"✅ Node {name} storage-state updated from {before} to {after}"

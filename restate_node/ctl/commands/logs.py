@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated
 
 import typer
 
-from restate_node.ctl.chain_rows import (
-    LOGS,
-    SEGMENTS,
-    Place,
-    provider_document,
-    provider_lines,
-)
+from restate_node.ctl.arguments import Ranges, RangesOrAll
+from restate_node.ctl.chain_rows import LOGS, SEGMENTS, Place, provider_document, provider_lines
 from restate_node.ctl.columns import Column, Columns, Reply, via
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.errors import CtlError, UsageError
-from restate_node.ctl.id_ranges import parse_ids, unknown_text
+from restate_node.ctl.errors import CtlError
+from restate_node.ctl.id_ranges import checked_ids, known_ids, unknown_text
 from restate_node.ctl.render import Block, Cell, Json, Report, Style
 from restate_node.ctl.times import TimeStyle
 from restate_node.types.ids import LogId
@@ -34,7 +29,6 @@ from restate_node.wire.pb.methods import ClusterCtrlSvc
 
 SEGMENTS_SHOWN_DEFAULT = 25
 FIND_TAIL_TIMEOUT_MS = 10_000
-_RANGES_HELP = "Log ids: 0, 1-4 or 0-3,7."
 
 app = noun("The logs: chains of segments, and where they end.")
 
@@ -53,13 +47,11 @@ TAILS = Columns[Reply[LogId, FindTailResponse]](
 
 @command(app, "list", LOGS)
 async def list_logs(session: Session) -> Report:
-    """The configuration of new segments, and the newest segment of each log.
+    """Show the configuration of new segments, and the newest segment of each log.
 
-    \b
     Example:
       restatectl logs list
 
-    \b
     JSON:
       {"version", "configuration": {"provider", "replication", "target_nodeset_size"},
        "logs": [{{columns}}]}; kind is replicated, local, in-memory or sealed
@@ -70,30 +62,26 @@ async def list_logs(session: Session) -> Report:
 @command(app, "describe", SEGMENTS)
 async def describe_logs(
     session: Session,
-    ranges: Annotated[
-        list[str] | None, typer.Argument(metavar="[RANGES]", help=_RANGES_HELP)
-    ] = None,
+    ranges: RangesOrAll = None,
     from_segment_id: Annotated[
-        int | None, typer.Option("--from-segment-id", min=0, help="Begin with this segment.")
+        int | None, typer.Option(min=0, help="Begin with this segment.")
     ] = None,
-    skip: Annotated[int, typer.Option("--skip", min=0, help="Leave out the first N.")] = 0,
-    head: Annotated[int | None, typer.Option("--head", min=1, help="Show the first N.")] = None,
+    skip: Annotated[int, typer.Option(min=0, help="Skip the first N segments.")] = 0,
+    head: Annotated[int | None, typer.Option(min=1, help="Show the first N segments.")] = None,
     tail: Annotated[
-        int, typer.Option("--tail", min=1, help="Show the last N.")
+        int, typer.Option(min=1, help="Show the last N segments.")
     ] = SEGMENTS_SHOWN_DEFAULT,
     show_all: Annotated[bool, typer.Option("--all", help="Show all segments.")] = False,
     extra: Annotated[
         bool, typer.Option("--extra", help="Also show trim points and segment parameters.")
     ] = False,
 ) -> Report:
-    """All segments of some logs, or of all; ▶ marks the segment that takes appends.
+    """Show the segments of logs. ▶ marks the segment that accepts appends.
 
-    \b
     Examples:
       restatectl logs describe
       restatectl logs describe 0-2 --extra
 
-    \b
     JSON:
       {"version", "configuration": {…}, "logs": [{"id", "segments_total", "trim_point",
        "segments": [{{columns}}]}]}; trim_point is null without --extra
@@ -101,23 +89,18 @@ async def describe_logs(
     wanted = checked_ids(ranges)
     window = Window(from_segment_id, skip, head, None if show_all else tail)
     logs = await session.cluster.logs()
-    ids = known_logs(wanted, logs)
+    ids = known_ids("log", wanted, logs.chains)
     trim_points = await _trim_points(session, ids) if extra else None
     return describe_report(logs, ids, window, session.times, trim_points, overview=not wanted)
 
 
 @command(app, "find-tail", TAILS)
-async def find_tails(
-    session: Session,
-    ranges: Annotated[list[str], typer.Argument(metavar="RANGES", help=_RANGES_HELP)],
-) -> Report:
+async def find_tails(session: Session, ranges: Ranges) -> Report:
     """Ask the log servers where logs end: the LSN that the next record will get.
 
-    \b
     Example:
       restatectl logs find-tail 0-3
 
-    \b
     JSON:
       {"logs": [{{columns}}]}; state is OPEN or SEALED, and
        null with the reason in "error" if the tail could not be found
@@ -125,26 +108,13 @@ async def find_tails(
     logs = await session.cluster.logs()
     ids = [LogId(number) for number in checked_ids(ranges)]
     known = [log for log in ids if log in logs.chains]
-    found: dict[LogId, FindTailResponse | CtlError] = dict(
-        zip(known, await session.cluster.each(known, _ask_tail(session)), strict=True)
-    )
+
+    async def ask(log: LogId) -> FindTailResponse:
+        method, request = ClusterCtrlSvc.FindTail, FindTailRequest(log_id=log)
+        return await session.cluster.try_each(method, request, Role.ADMIN, FIND_TAIL_TIMEOUT_MS)
+
+    found = dict(zip(known, await session.cluster.each(known, ask), strict=True))
     return tails_report(ids, found, unknown_text("log", ids, logs.chains))
-
-
-def checked_ids(ranges: Sequence[str] | None) -> tuple[int, ...]:
-    """The ids of the command line; UsageError."""
-    try:
-        return parse_ids(ranges or ())
-    except ValueError as error:
-        raise UsageError(str(error)) from None
-
-
-def known_logs(wanted: Sequence[int], logs: Logs) -> list[LogId]:
-    """The wanted logs, or all; CtlError names those that do not exist."""
-    problem = unknown_text("log", wanted, logs.chains)
-    if problem:
-        raise CtlError(problem)
-    return [LogId(number) for number in wanted] or sorted(logs.chains)
 
 
 # ---------------------------------------------------------------- list
@@ -153,22 +123,22 @@ def known_logs(wanted: Sequence[int], logs: Logs) -> list[LogId]:
 def list_report(logs: Logs) -> Report:
     """Header and the newest segment of each log."""
     newest = newest_segments(logs)
-    document: Json = {
-        "version": logs.version,
-        "configuration": provider_document(logs.configuration),
-        "logs": LOGS.documents(newest),
-    }
-    return Report(document, (*header(logs), LOGS.table(newest)))
+    return Report(_document(logs, LOGS.documents(newest)), (*header(logs), LOGS.table(newest)))
 
 
 def newest_segments(logs: Logs) -> list[Place]:
-    """One of each log."""
+    """The last segment of each log."""
     return [Place(log, chain, chain.tail) for log, chain in sorted(logs.chains.items())]
 
 
 def header(logs: Logs) -> tuple[str, ...]:
-    """`Log chain v8` and what new segments are made of."""
+    """`Log chain v8`, and the configuration of new segments."""
     return (f"Log chain v{logs.version}", *provider_lines(logs.configuration))
+
+
+def _document(logs: Logs, rows: list[Json]) -> Json:
+    configuration = provider_document(logs.configuration)
+    return {"version": logs.version, "configuration": configuration, "logs": rows}
 
 
 # ---------------------------------------------------------------- describe
@@ -222,18 +192,13 @@ def describe_report(
                 "segments": SEGMENTS.documents(shown),
             }
         )
-    document: Json = {
-        "version": logs.version,
-        "configuration": provider_document(logs.configuration),
-        "logs": described,
-    }
-    return Report(document, tuple(blocks))
+    return Report(_document(logs, described), tuple(blocks))
 
 
 async def _trim_points(session: Session, ids: Sequence[LogId]) -> dict[LogId, int]:
     async def ask(log: LogId) -> int:
         request = DescribeLogRequest(log_id=log)
-        response = await session.cluster.try_each(ClusterCtrlSvc.DescribeLog, request, Role.ADMIN)
+        response = await session.cluster.ask_admin(ClusterCtrlSvc.DescribeLog, request)
         return response.trim_point
 
     answers = await session.cluster.each(ids, ask)
@@ -262,15 +227,3 @@ def tails_report(
         if row.error and row.subject in found
     ]
     return Report({"logs": TAILS.documents(rows)}, (TAILS.table(rows),), tuple(problems))
-
-
-def _ask_tail(session: Session) -> Callable[[LogId], Awaitable[FindTailResponse]]:
-    async def ask(log: LogId) -> FindTailResponse:
-        return await session.cluster.try_each(
-            ClusterCtrlSvc.FindTail,
-            FindTailRequest(log_id=log),
-            Role.ADMIN,
-            timeout_ms=FIND_TAIL_TIMEOUT_MS,
-        )
-
-    return ask

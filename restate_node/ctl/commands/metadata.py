@@ -9,10 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, cast
 
+import msgspec
 import typer
 
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.errors import CtlError, parsing
 from restate_node.ctl.header_secrets import hides_headers, without_headers
 from restate_node.ctl.json_patch import PatchError, apply_patch, parse_patch
 from restate_node.ctl.metadata_store import put_blob, read_blob
@@ -35,9 +36,9 @@ KEY_HELP = "nodes_config, bifrost_config, partition_table, schema_registry or pp
 
 Key = Annotated[str, typer.Option("--key", "-k", help=KEY_HELP)]
 Version = Annotated[
-    int | None, typer.Option("--version", min=0, help="Only if this is the present one; 0: none.")
+    int | None, typer.Option(min=0, help="Fail unless this version is stored; 0: a new key.")
 ]
-DryRun = Annotated[
+PrintOnly = Annotated[
     bool, typer.Option("--dry-run", "-n", help="Print what would be written; write nothing.")
 ]
 Change = Callable[[dict[str, Any] | None], Any]
@@ -53,13 +54,11 @@ async def get_key(
         bool, typer.Option("--show-secrets", help="Print headers for services with their values.")
     ] = False,
 ) -> Report:
-    """The object under a key as JSON, or null if there is none.
+    """Print the object under a key as JSON, or null if there is none.
 
-    \b
     Example:
       restatectl metadata get -k nodes_config
 
-    \b
     JSON:
       the object itself, with and without --json
     """
@@ -77,17 +76,15 @@ async def put_key(
     ],
     key: Key,
     version: Version = None,
-    dry_run: DryRun = False,
+    dry_run: PrintOnly = False,
 ) -> Report:
-    """Replace the object under a key. Its version is set here: one more than before.
+    """Replace the object under a key. The command increases its version by one.
 
-    What the nodes could not read is refused.
+    The command refuses an object that nodes could not decode.
 
-    \b
     Example:
       restatectl metadata put -k partition_table table.json --dry-run
 
-    \b
     JSON:
       {"key", "outcome", "before", "after"}; outcome is written, unchanged or dry-run; before and
       after are versions
@@ -104,30 +101,26 @@ async def patch_key(
     ],
     key: Key,
     version: Version = None,
-    dry_run: DryRun = False,
+    dry_run: PrintOnly = False,
 ) -> Report:
-    """Change parts of the object under a key. Its version is set here: one more than before.
+    """Change parts of the object under a key. The command increases its version by one.
 
-    What the nodes could not read is refused.
+    The command refuses an object that nodes could not decode.
 
-    \b
     Example:
       restatectl metadata patch -k nodes_config -n -p '[{"op": "remove", "path": "/features/0"}]'
 
-    \b
     JSON:
       as `put`
     """
-    try:
+    with parsing("--patch"):
         operations = parse_patch(patch)
-    except PatchError as error:
-        raise UsageError(f"--patch: {error}") from None
     change = partial(_patched, operations)
     return await _write(session, key, version, change, dry_run=dry_run)
 
 
 def object_report(document: Json) -> Report:
-    """The same with and without --json."""
+    """A report that prints the object as JSON, also without --json."""
     return Report(document, (render_json(document).rstrip("\n"),))
 
 
@@ -138,24 +131,11 @@ def decode_value(key: str, response: GetResponse) -> Json:
     """
     if not response.HasField("value"):
         return None
-    try:
-        decoded = decode_any(response.value.bytes)
-    except CodecError as error:
-        raise CtlError(f"{key}: {error}") from None
+    decoded = _plain(key, response.value.bytes)
     stored = response.value.version.value
     if decoded.get("version") != stored:
         raise CtlError(f"{key}: stored at version {stored} but says {decoded.get('version')}")
-    return {"version": stored, **{k: v for k, v in _sorted(decoded).items() if k != "version"}}
-
-
-def _sorted(value: dict[str, Json]) -> dict[str, Json]:
-    return {key: _ordered(value[key]) for key in sorted(value)}
-
-
-def _ordered(value: Json) -> Json:
-    if isinstance(value, dict):
-        return _sorted(value)
-    return [_ordered(element) for element in value] if isinstance(value, list) else value
+    return {"version": stored, **msgspec.to_builtins(decoded, order="sorted")}
 
 
 # ---------------------------------------------------------------- writing
@@ -164,7 +144,7 @@ def _ordered(value: Json) -> Json:
 async def _write(
     session: Session, key: str, expected: int | None, change: Change, *, dry_run: bool
 ) -> Report:
-    """Written once: a rival's change in between is a failure, for the operator saw another one."""
+    """Write once, without a retry: after a concurrent change, the operator must look again."""
     found = await read_blob(session.cluster, key)
     before = None if found is None else _plain(key, found)
     present = 0 if before is None else int(before["version"])
@@ -181,7 +161,7 @@ async def _write(
 
 
 def write_report(key: str, outcome: str, before: int, after: dict[str, Any]) -> Report:
-    """The object as it is now, or would be."""
+    """The outcome of a write. A dry run also shows the object."""
     lines = {
         "written": f"{key} is now at version {after['version']}",
         "unchanged": f"{key} is so already, at version {before}",
@@ -206,7 +186,7 @@ def _next(key: str, present: int, value: Any) -> dict[str, Any]:
 
 
 def _checked_blob(key: str, value: dict[str, Any]) -> bytes:
-    """CtlError if the nodes could not read it."""
+    """Encode the object. Raises CtlError if nodes could not decode it."""
     blob = encode_shape(value)
     decode = _decoder(key)
     try:

@@ -63,26 +63,25 @@ KEYS = Columns[RecoveredKey](
 async def recover(
     session: Session,
     member: Annotated[
-        str, typer.Option("--from", metavar="NODE", help="The member to go on from, such as N2.")
+        str, typer.Option("--from", metavar="NODE", help="The surviving member, such as N2.")
     ],
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Do it; else it only tells what may be lost.")
+        bool, typer.Option("--accept-loss", help="Recover. Without it, only show what may be lost.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Although the others answer, or know more.")
+        bool,
+        typer.Option("--force", help="Recover even if other members answer or have more entries."),
     ] = False,
 ) -> Report:
     """Continue the metadata cluster from one member, because its majority is lost permanently.
 
-    That member must run; if no node knows the cluster any more, name its address. It becomes the
-    only member; afterwards add others with `metadata-server add-node`. Run it once.
+    That member must be running. If no node knows the cluster any more, give its address. It becomes
+    the only member; add others with `metadata-server add-node`. Run the recovery only once.
 
-    \b
     Examples:
       restatectl metadata-server recover --from N2
       restatectl --address http://n2:5122 metadata-server recover --from N2 --accept-loss
 
-    \b
     JSON:
       {"node", "term", "last_index", "committed", "members", "answering", "refusal", "done",
        "keys": [{{columns}}]}
@@ -107,7 +106,7 @@ async def recover(
 
 
 async def _find(cluster: Cluster, wanted: PlainNodeId) -> tuple[Link, RecoverMetadataResponse]:
-    """The member, and what it says of itself."""
+    """The connection to the member, and its plan for a recovery."""
     links = [cluster.link(address) for address in cluster.addresses]
     try:
         node = (await cluster.nodes_configuration()).node(wanted)
@@ -133,26 +132,20 @@ async def _find(cluster: Cluster, wanted: PlainNodeId) -> tuple[Link, RecoverMet
 
 
 def recovery_report(response: RecoverMetadataResponse, accept_loss: bool) -> Report:
-    """What was, or would be, done; a problem unless it was."""
+    """The result of a recovery. A mere plan makes the command fail."""
     name = plain_text(PlainNodeId(response.node_id))
     lost = _names([node for node in response.members if node != response.node_id])
-    problems: tuple[str, ...] = ()
-    blocks: list[Block] = []
     if response.done:
-        blocks.append(f"{name} is the only member of the metadata cluster now.")
-        blocks.append(FENCED.format(lost))
-    else:
-        blocks.extend(_told(response))
-        refused = response.refusal if response.HasField("refusal") else None
-        if refused is not None:
-            problems = (f"refused: {refused}" + (" (--force overrides)" if accept_loss else ""),)
-        else:
-            problems = (NOT_DONE,)
-    return Report(_document(response), tuple(blocks), problems)
+        lines = (f"{name} is the only member of the metadata cluster now.", FENCED.format(lost))
+        return Report(_document(response), lines)
+    problem = NOT_DONE
+    if response.HasField("refusal"):
+        problem = f"refused: {response.refusal}" + (" (--force overrides)" if accept_loss else "")
+    return Report(_document(response), tuple(_told(response)), (problem,))
 
 
 def _told(response: RecoverMetadataResponse) -> list[Block]:
-    """What is here, and what may not be."""
+    """The state of the member, and what a recovery may lose."""
     name = plain_text(PlainNodeId(response.node_id))
     undecided = response.last_index - response.committed
     return [

@@ -5,17 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Annotated
 
-import typer
 from google.protobuf.empty_pb2 import Empty
 
+from restate_node.ctl.arguments import Nodes
 from restate_node.ctl.columns import Column, Columns, Reply, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.commands.nodes import status_text
 from restate_node.ctl.connection import Cluster, failures_text
 from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.ctl.node_lists import known_nodes, parse_nodes
+from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.render import Cell, Json, Report, Style, size_text
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
@@ -87,45 +86,34 @@ SILENT = Columns[Reply[Node, StatusResponse]](
 
 @command(app, "list-servers", SERVERS, SILENT)
 async def list_servers(session: Session) -> Report:
-    """Each server's view of the Raft group, then the servers that do not answer.
+    """Show each server's view of the Raft group, then the servers that do not answer.
 
-    \b
     Example:
       restatectl ms servers
 
-    \b
     JSON:
       {"servers": [{{columns}}], "unreachable": [{{columns}}]}; snapshot is
        {"index", "size_bytes"} or null
     """
     cluster = session.cluster
     servers = (await cluster.nodes_configuration()).with_role(Role.METADATA_SERVER)
-    answers = await cluster.each(
-        servers, lambda node: cluster.call(cluster.link_to(node), MetadataServerSvc.Status, Empty())
-    )
-    return servers_report(
-        servers, {node.id: answer for node, answer in zip(servers, answers, strict=True)}
-    )
+    answers = await cluster.ask_nodes(servers, MetadataServerSvc.Status, Empty())
+    return servers_report(servers, answers)
 
 
 @command(app, "add-node")
-async def add_node(
-    session: Session,
-    nodes: Annotated[list[str], typer.Argument(metavar="NODES", help="1, N1 or N1,N2.")],
-) -> Report:
+async def add_node(session: Session, nodes: Nodes) -> Report:
     """Make metadata servers members of the Raft group.
 
-    \b
     Example:
       restatectl metadata-server add-node N4
 
-    \b
     JSON:
       {"nodes": [{"node", "outcome"}]}; outcome is added or already-member
     """
     cluster = session.cluster
     members = known_nodes(parse_nodes(nodes), await cluster.nodes_configuration())
-    _check_role(members)
+    check_role(members, Role.METADATA_SERVER)
     outcomes: list[tuple[Node, str]] = []
     for node in members:
         try:
@@ -142,24 +130,19 @@ async def add_node(
 
 
 @command(app, "remove-node")
-async def remove_node(
-    session: Session,
-    nodes: Annotated[list[str], typer.Argument(metavar="NODES", help="1, N1 or N1,N2.")],
-) -> Report:
-    """Take members out of the Raft group. The last one stays.
+async def remove_node(session: Session, nodes: Nodes) -> Report:
+    """Remove members from the Raft group. The last member cannot be removed.
 
-    \b
     Example:
       restatectl metadata-server remove-node N3
 
-    \b
     JSON:
       {"nodes": [{"node", "outcome"}]}; outcome is removed
     """
     cluster = session.cluster
     configuration = await cluster.nodes_configuration()
     leaving = known_nodes(parse_nodes(nodes), configuration)
-    _check_role(leaving)
+    check_role(leaving, Role.METADATA_SERVER)
     for node in leaving:
         await _patiently(cluster, partial(_remove, session, configuration, node))
     return membership_report([(node, "removed") for node in leaving])
@@ -198,7 +181,7 @@ async def _remove(session: Session, configuration: NodesConfiguration, node: Nod
 
 
 class NotRemoved(CtlError):
-    """No member did it."""
+    """No member has executed the removal."""
 
     def __init__(self, message: str, failures: Sequence[CallFailed]) -> None:
         super().__init__(message)
@@ -206,7 +189,7 @@ class NotRemoved(CtlError):
 
 
 async def _patiently(cluster: Cluster, call: Callable[[], Awaitable[object]]) -> None:
-    """Again and again while another change of the members is under way, or there is no leader."""
+    """Retry a call while another change of members is under way, or there is no leader."""
     pause_ms = PAUSE_MS
     for attempt in range(ROUNDS_MAX):
         try:
@@ -232,15 +215,8 @@ def _is_member_already(failure: CallFailed) -> bool:
     return failure.status == "ALREADY_EXISTS" or "still a member" in failure.reason
 
 
-def _check_role(nodes: Sequence[Node]) -> None:
-    for node in nodes:
-        if not node.has_role(Role.METADATA_SERVER):
-            name = plain_text(node.id)
-            raise CtlError(f"{name} does not have the role metadata-server: choose another node")
-
-
 def servers_report(servers: Sequence[Node], answers: Answers) -> Report:
-    """Rows of those that answer; a problem if none does."""
+    """A row for each server. The command fails if no server answers."""
     replies = [Reply(node, answers[node.id]) for node in servers]
     found = [reply for reply in replies if reply.found]
     silent = [reply for reply in replies if reply.error]

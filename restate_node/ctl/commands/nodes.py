@@ -9,25 +9,22 @@ from typing import Annotated
 import typer
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.ctl.columns import ABSENT, Column, Columns, via
+from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
+from restate_node.ctl.columns import ABSENT, Column, Columns, successes, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.connection import Answer
 from restate_node.ctl.errors import CtlError, NotProvisioned
 from restate_node.ctl.node_lists import parse_nodes
 from restate_node.ctl.node_states import (
-    FORCE_HELP,
     remove_nodes,
     set_storage_states,
     set_worker_states,
-    state_line,
-    states_report,
     storage_cell,
 )
-from restate_node.ctl.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
+from restate_node.ctl.render import Block, Cell, CellLike, Json, Report, Style, notes
 from restate_node.ctl.times import rough
 from restate_node.types.ids import PlainNodeId, plain_text
-from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState
-from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateRequest
+from restate_node.types.nodes import Node, NodesConfiguration, Role, WorkerState
 from restate_node.wire.pb.common_pb2 import (
     AdminStatus,
     LogServerStatus,
@@ -35,7 +32,7 @@ from restate_node.wire.pb.common_pb2 import (
     NodeStatus,
     WorkerStatus,
 )
-from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
+from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import IdentResponse
 
 ANSWER_TIMEOUT_MS = 1_000
@@ -155,6 +152,15 @@ IDENTIFIED = Columns[Member](
     absent="",
 )
 
+DIRECT = Columns[Answer](
+    Column("NODE", "", lambda row: via("ident.node_id.id", plain_text)(row) or "n/a"),
+    Column("GEN", "", "ident.node_id.generation"),
+    Column("NAME", "", lambda _: ABSENT),
+    Column("ADDRESS", "address", "link.address.text"),
+    Column("ROLES", "roles", lambda row: sorted(row.ident.roles), roles_text),
+    absent="",
+)
+
 
 @command(app, "list", MEMBERS)
 async def list_nodes(
@@ -163,15 +169,13 @@ async def list_nodes(
         bool, typer.Option("--extra", help="Also ask every node for its state and versions.")
     ] = False,
 ) -> Report:
-    """Members: id, generation, name, address, roles.
+    """List the members with id, generation, name, address and roles.
 
     A node that is down is still a member; the last line names such nodes.
 
-    \b
     Example:
       restatectl nodes list --extra
 
-    \b
     JSON:
       {"version", "cluster_name", "nodes": [{{columns}}]}; alive is null if no admin node knows it.
       With --extra each node has "ident" instead: null if it did not answer, else {"status",
@@ -188,75 +192,52 @@ async def list_nodes(
 
 @command(app, "set-storage-state")
 async def set_storage_state(
-    session: Session,
-    nodes: Annotated[
-        list[str],
-        typer.Option("--nodes", "--node", metavar="NODES", help="Log servers: 1, N1 or N1,N2."),
-    ],
-    storage_state: Annotated[
-        StorageState, typer.Option("--storage-state", help="The state to set.")
-    ],
-    force: Annotated[bool, typer.Option("--force", help=FORCE_HELP)] = False,
+    session: Session, nodes: NodesOption, storage_state: NewStorageState, force: SkipChecks = False
 ) -> Report:
-    """Set the storage state of log servers. Dangerous: it decides where records may be.
+    """Set the storage state of log servers. Dangerous: it decides where records are stored.
 
-    Without --force only provisioning to disabled, and read-only to read-write and back; and only if
-    new segments still find enough log servers and no record loses its last copy.
+    Without --force, the state can only change from provisioning to disabled, or between read-only
+    and read-write. Enough log servers must remain for new segments, and no record may lose its
+    last copy.
 
-    \b
     Example:
       restatectl nodes set-storage-state --node N3 --storage-state read-only
 
-    \b
     JSON:
       {"nodes": [{"node", "before", "after"}], "warnings": […]}
     """
-    changed = await set_storage_states(session, parse_nodes(nodes), storage_state, force=force)
-    return states_report(changed, [state_line(c, "storage-state") for c in changed])
+    line = "{} storage-state has been updated from {} to {}"
+    return await set_storage_states(session, parse_nodes(nodes), storage_state, line, force=force)
 
 
 @command(app, "set-worker-state")
 async def set_worker_state(
     session: Session,
-    nodes: Annotated[
-        list[str],
-        typer.Option("--nodes", "--node", metavar="NODES", help="Workers: 1, N1 or N1,N2."),
-    ],
-    worker_state: Annotated[WorkerState, typer.Option("--worker-state", help="The state to set.")],
-    force: Annotated[bool, typer.Option("--force", help=FORCE_HELP)] = False,
+    nodes: NodesOption,
+    worker_state: Annotated[WorkerState, typer.Option(help="The state to set.")],
+    force: SkipChecks = False,
 ) -> Report:
-    """Set the state of workers; partitions leave a worker that drains.
+    """Set the state of workers. The controller moves partitions off a draining worker.
 
-    \b
     Example:
       restatectl nodes set-worker-state --node N3 --worker-state draining
 
-    \b
     JSON:
       {"nodes": [{"node", "before", "after"}], "warnings": […]}
     """
-    changed = await set_worker_states(session, parse_nodes(nodes), worker_state, force=force)
-    return states_report(changed, [state_line(c, "worker-state") for c in changed])
+    return await set_worker_states(session, parse_nodes(nodes), worker_state, force=force)
 
 
 @command(app, "remove")
-async def remove(
-    session: Session,
-    nodes: Annotated[
-        list[str],
-        typer.Option("--nodes", "--node", metavar="NODES", help="Members: 1, N1 or N1,N2."),
-    ],
-) -> Report:
-    """Remove members permanently. Refused while anything needs them.
+async def remove(session: Session, nodes: NodesOption) -> Report:
+    """Remove members permanently. Fails while a log, a partition or the metadata needs them.
 
-    First: `nodes set-worker-state --worker-state draining`, `metadata-server remove-node`, `nodes
-    set-storage-state --storage-state read-only`, and logs that have moved and are trimmed.
+    First run `nodes set-worker-state --worker-state draining`, `metadata-server remove-node` and
+    `nodes set-storage-state --storage-state read-only`. Then wait until the logs are trimmed.
 
-    \b
     Example:
       restatectl nodes remove --nodes N4,N5
 
-    \b
     JSON:
       {"removed": ["N4"]}
     """
@@ -266,35 +247,24 @@ async def remove(
 
 
 async def ask_idents(session: Session, nodes: Sequence[Node]) -> Idents:
-    """What each node says about itself; those that do not answer are missing."""
-    cluster = session.cluster
-    answers = await cluster.each(
-        nodes,
-        lambda node: cluster.call(
-            cluster.link_to(node), NodeCtlSvc.GetIdent, Empty(), timeout_ms=ANSWER_TIMEOUT_MS
-        ),
+    """The identities of the nodes that answer."""
+    answers = await session.cluster.ask_nodes(
+        nodes, NodeCtlSvc.GetIdent, Empty(), ANSWER_TIMEOUT_MS
     )
-    return {
-        node.id: answer
-        for node, answer in zip(nodes, answers, strict=True)
-        if not isinstance(answer, CtlError)
-    }
+    return successes(answers)
 
 
 async def ask_liveness(session: Session) -> Liveness:
-    """Whether the cluster takes each node for alive; empty if no admin node says so in time."""
+    """Which nodes are alive. Empty if no admin node answers in time."""
     try:
-        answer = await session.cluster.try_each(
-            ClusterCtrlSvc.GetClusterState, ClusterStateRequest(), Role.ADMIN, ANSWER_TIMEOUT_MS
-        )
+        nodes = (await session.cluster.state(ANSWER_TIMEOUT_MS)).nodes
     except CtlError:
         return {}
-    nodes = answer.cluster_state.nodes
     return {PlainNodeId(number): nodes[number].HasField("alive") for number in nodes}
 
 
 def list_report(configuration: NodesConfiguration, alive: Liveness) -> Report:
-    """The list, and below it who is offline: programs rely on its columns."""
+    """The members. Offline nodes are named below the table, as scripts rely on its columns."""
     members = [Member(node, alive.get(node.id)) for node in configuration.members()]
     offline = ", ".join(plain_text(row.node.id) for row in members if row.alive is False)
     below = notes([f"Offline: {offline}"] if offline else [])
@@ -318,37 +288,11 @@ def _report(configuration: NodesConfiguration, nodes: list[Json], *blocks: Block
 
 
 def unprovisioned_report(answers: Sequence[Answer], error: NotProvisioned) -> Report:
-    """What can be said of nodes that are not a cluster."""
-    rows = tuple(
-        (
-            _direct_id(answer.ident),
-            _direct_generation(answer.ident),
-            "-",
-            str(answer.link.address),
-            roles_text(answer.ident.roles),
-        )
-        for answer in answers
-    )
-    document: Json = {
-        "version": 0,
-        "nodes": [],
-        "direct": [
-            {"address": str(answer.link.address), "roles": sorted(answer.ident.roles)}
-            for answer in answers
-        ],
-    }
-    return Report(document, (DIRECT_TITLE, Table(MEMBERS.table(()).columns, rows)), (str(error),))
+    """The nodes at the given addresses, while there is no cluster."""
+    document: Json = {"version": 0, "nodes": [], "direct": DIRECT.documents(answers)}
+    return Report(document, (DIRECT_TITLE, DIRECT.table(answers)), (str(error),))
 
 
 def title(configuration: NodesConfiguration) -> str:
     """`Node Configuration (v21)`."""
     return f"Node Configuration (v{configuration.version})"
-
-
-def _direct_id(ident: IdentResponse) -> str:
-    return f"N{ident.node_id.id}" if ident.HasField("node_id") else "n/a"
-
-
-def _direct_generation(ident: IdentResponse) -> str:
-    has_generation = ident.HasField("node_id") and ident.node_id.HasField("generation")
-    return str(ident.node_id.generation) if has_generation else ""

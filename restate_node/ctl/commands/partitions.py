@@ -9,13 +9,16 @@ from typing import Annotated
 
 import typer
 
+from restate_node.ctl.arguments import DraftVersion, Pretty
 from restate_node.ctl.columns import ABSENT, Column, Columns, via
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.render import Cell, Json, Report, Style
+from restate_node.ctl.render import Cell, Json, Report, Style, draft_report
 from restate_node.ctl.times import TimeStyle
-from restate_node.types.nodes import Role
+from restate_node.types.ids import Version
+from restate_node.types.partitions import PARTITIONS_MAX, PartitionTable
+from restate_node.types.replication import ReplicationProperty
+from restate_node.wire.partitions import encode_partition_table
 from restate_node.wire.pb import cluster_pb2
-from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateRequest
 from restate_node.wire.pb.cluster_pb2 import (
     BrokenReason,
     ClusterState,
@@ -25,7 +28,7 @@ from restate_node.wire.pb.cluster_pb2 import (
     RunMode,
 )
 from restate_node.wire.pb.common_pb2 import NodeId
-from restate_node.wire.pb.methods import ClusterCtrlSvc
+from restate_node.wire.storage_codec import decode_any
 
 _APPLIED = "status.last_applied"
 DEAD_TITLE = "☠️ Dead nodes"
@@ -41,7 +44,7 @@ _REPLAY_TEXT = {ReplayStatus.STARTING: "Starting", ReplayStatus.ACTIVE: "Active"
 
 
 class Sort(StrEnum):
-    """By what the rows are ordered."""
+    """The order of the rows."""
 
     PARTITION = "partition"
     NODE = "node"
@@ -64,7 +67,7 @@ class Processor:
         return self.status.effective_mode == RunMode.LEADER
 
     def key(self, sort: Sort) -> tuple[int, ...]:
-        """Rows ascend by this."""
+        """The sort key of its row."""
         place = (self.node.id, self.node.generation)
         match sort:
             case Sort.PARTITION:
@@ -77,14 +80,14 @@ class Processor:
 
 @dataclass(frozen=True, slots=True)
 class DeadNode:
-    """A node, and what its peers remember of it."""
+    """A dead node, and when it was last seen."""
 
     node: int
     state: cluster_pb2.DeadNode
 
 
 def mode_text(status: PartitionProcessorStatus) -> str:
-    """`Leader`, or `Candidate->Leader` while what it is differs from what it shall be."""
+    """`Leader`, or `Candidate->Leader` while the effective mode differs from the planned one."""
     planned = _MODE_TEXT.get(status.planned_mode, "Unknown")
     effective = _DETAILED_TEXT.get(
         status.detailed_effective_mode, _MODE_TEXT.get(status.effective_mode, "Unknown")
@@ -166,31 +169,50 @@ DEAD = Columns[DeadNode](
 async def list_partitions(
     session: Session,
     sort: Annotated[
-        Sort, typer.Option("--sort", help="Order of rows; active puts leaders first.")
+        Sort, typer.Option(help="Order of rows; active puts leaders first.")
     ] = Sort.PARTITION,
     extra: Annotated[
         bool, typer.Option("--extra", help="Also show epochs, schema versions and features.")
     ] = False,
 ) -> Report:
-    """One row per processor that runs, then the nodes that are dead.
+    """List the running partition processors, then the dead nodes.
 
-    EPOCH is the life of the node that the processor believes to lead. APPLIED, DURABLE and
+    EPOCH is the leader that the processor knows, as node and generation. APPLIED, DURABLE and
     ARCHIVED are LSNs: in memory, on disk, in a snapshot. LSN-LAG is the distance to the tail.
 
-    \b
     Examples:
       restatectl partitions list
       restatectl partitions list --sort node --time-format iso8601
 
-    \b
     JSON:
       {"nodes_config_version", "partition_table_version", "processors": [{{columns}}],
        "dead_nodes": [{{columns}}]}
     """
-    response = await session.cluster.try_each(
-        ClusterCtrlSvc.GetClusterState, ClusterStateRequest(), Role.ADMIN
-    )
-    return partitions_report(response.cluster_state, session.times, sort, extra=extra)
+    return partitions_report(await session.cluster.state(), session.times, sort, extra=extra)
+
+
+@command(app, "generate-metadata")
+async def generate_metadata(
+    session: Session,
+    num_partition: Annotated[
+        int, typer.Option("--num-partition", "--num-partitions", "-n", min=1, max=PARTITIONS_MAX)
+    ],
+    version: DraftVersion = 2,
+    pretty: Pretty = False,
+) -> Report:
+    """Print a partition table in JSON, a draft for `restatectl metadata put -k partition_table`.
+
+    The key space is divided evenly. This needs no cluster.
+
+    Example:
+      restatectl partitions generate-metadata -n 8
+
+    JSON:
+      the table itself
+    """
+    replication = ReplicationProperty.of_nodes(1)
+    table = PartitionTable.equal_ranges(num_partition, replication, Version(version))
+    return draft_report(decode_any(encode_partition_table(table)), pretty)
 
 
 def partitions_report(
@@ -219,7 +241,7 @@ def title(state: ClusterState) -> str:
 
 
 def processors(state: ClusterState) -> Iterable[Processor]:
-    """Of all nodes that are alive."""
+    """The processors of all living nodes."""
     for node in state.nodes.values():
         if not node.HasField("alive"):
             continue

@@ -13,7 +13,17 @@ from typing import Annotated, Literal
 import typer
 from google.protobuf.empty_pb2 import Empty
 
+from restate_node.ctl.arguments import (
+    DryRun,
+    LogProvider,
+    LogReplication,
+    NodesetSize,
+    PartitionCount,
+    PartitionReplication,
+    Replication,
+)
 from restate_node.ctl.command import Session, command, single
+from restate_node.ctl.configuration_edit import parse_replication
 from restate_node.ctl.configuration_rows import (
     configuration_document,
     configuration_lines,
@@ -24,7 +34,6 @@ from restate_node.ctl.connection import failures_text
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.link import Link
 from restate_node.ctl.render import Json, Report
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.pb.cluster_pb2 import ReplicationProperty as ReplicationMessage
 from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import (
@@ -32,8 +41,6 @@ from restate_node.wire.pb.node_ctl_svc_pb2 import (
     ProvisionClusterRequest,
     ProvisionClusterResponse,
 )
-
-PARTITIONS_MAX = 65_535
 
 Outcome = Literal["provisioned", "already-provisioned", "dry-run"]
 
@@ -52,46 +59,26 @@ app = single()
 @command(app, "provision")
 async def provision(
     session: Session,
-    num_partitions: Annotated[
-        int | None,
-        typer.Option("--num-partitions", "-n", min=1, max=PARTITIONS_MAX, help="Permanent."),
-    ] = None,
-    replication: Annotated[
-        str | None,
-        typer.Option("--replication", "-r", metavar="R", help="Of both: 2, {zone: 2}."),
-    ] = None,
-    log_replication: Annotated[
-        str | None, typer.Option("--log-replication", metavar="R", help="Copies of a record.")
-    ] = None,
-    partition_replication: Annotated[
-        str | None,
-        typer.Option("--partition-replication", metavar="R", help="Processors of a partition."),
-    ] = None,
-    log_provider: Annotated[
-        str | None, typer.Option("--log-provider", help="replicated or local.")
-    ] = None,
-    log_default_nodeset_size: Annotated[
-        int | None,
-        typer.Option("--log-default-nodeset-size", min=0, max=128, help="0: as needed."),
-    ] = None,
+    num_partitions: PartitionCount = None,
+    replication: Replication = None,
+    log_replication: LogReplication = None,
+    partition_replication: PartitionReplication = None,
+    log_provider: LogProvider = None,
+    log_default_nodeset_size: NodesetSize = None,
     disable_feature: Annotated[
         list[str] | None,
-        typer.Option("--disable-feature", help="controlled-idempotent-sharding."),
+        typer.Option(help="A feature to turn off: controlled-idempotent-sharding."),
     ] = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Show what would be, change nothing.")
-    ] = False,
+    dry_run: DryRun = False,
 ) -> Report:
-    """Provision a new cluster: shows the configuration, asks, and does it.
+    """Provision a new cluster, after showing its configuration and asking for confirmation.
 
-    What is not given comes from the configuration of the node. Doing it again changes nothing.
+    The defaults come from the configuration of the node. Repeating the command changes nothing.
 
-    \b
     Examples:
       restatectl provision --num-partitions 8 --replication 2
       restatectl provision --dry-run
 
-    \b
     JSON:
       {"outcome", "configuration", "features"}; outcome is provisioned, already-provisioned or
       dry-run; configuration as in `config get`, null if the cluster exists already
@@ -114,28 +101,20 @@ async def provision(
         return provision_report("already-provisioned", None)
     link, preview = answer
     if dry_run:
-        return provision_report("dry-run", preview, show_configuration=True)
+        return provision_report("dry-run", preview)
     session.show(*preview_lines(preview))
-    if not session.confirm("Provision cluster with this configuration?"):
-        raise CtlError("aborted: nothing was changed")
+    session.require("Provision cluster with this configuration?")
     return provision_report(await _for_real(session, link, request, preview), preview)
 
 
-def provision_report(
-    outcome: Outcome,
-    preview: ProvisionClusterResponse | None,
-    *,
-    show_configuration: bool = False,
-) -> Report:
-    """What became of it."""
-    existed = outcome == "already-provisioned"
-    configuration = None if existed or preview is None else preview.cluster_configuration
-    document: Json = {
-        "outcome": outcome,
-        "configuration": None if configuration is None else configuration_document(configuration),
-        "features": [] if configuration is None or preview is None else feature_names(preview),
-    }
-    lines = preview_lines(preview) if show_configuration and preview is not None else ()
+def provision_report(outcome: Outcome, preview: ProvisionClusterResponse | None) -> Report:
+    """The outcome, with the configuration unless the cluster existed already."""
+    document: dict[str, Json] = {"outcome": outcome, "configuration": None, "features": []}
+    if preview is None or outcome == "already-provisioned":
+        return Report(document, (_OUTCOME_TEXT[outcome],))
+    document["configuration"] = configuration_document(preview.cluster_configuration)
+    document["features"] = feature_names(preview)
+    lines = preview_lines(preview) if outcome == "dry-run" else ()
     return Report(document, (*lines, _OUTCOME_TEXT[outcome]))
 
 
@@ -147,7 +126,7 @@ def preview_lines(preview: ProvisionClusterResponse) -> tuple[str, ...]:
 
 
 def feature_names(preview: ProvisionClusterResponse) -> list[str]:
-    """As they are written on the command line."""
+    """The enabled features, spelled as on the command line."""
     return [
         ClusterFeature.Name(feature).lower().replace("_", "-")
         for feature in preview.enabled_features
@@ -157,7 +136,7 @@ def feature_names(preview: ProvisionClusterResponse) -> list[str]:
 def real_request(
     asked: ProvisionClusterRequest, preview: ProvisionClusterResponse
 ) -> ProvisionClusterRequest:
-    """Exactly what was shown, whatever the node's configuration says by now."""
+    """The request for exactly the values that the dry run has shown."""
     configuration = preview.cluster_configuration
     provider = configuration.bifrost_provider
     replicated = provider.provider == "replicated"
@@ -215,12 +194,8 @@ async def _for_real(
 
 
 def _replication(option: str, text: str | None) -> ReplicationMessage | None:
-    if text is None:
-        return None
-    try:
-        return _message(str(ReplicationProperty.parse(text)))
-    except ValueError as error:
-        raise UsageError(f"invalid value for {option}: {error}") from None
+    parsed = parse_replication(f"invalid value for {option}", text)
+    return None if parsed is None else _message(str(parsed))
 
 
 def _message(text: str | None) -> ReplicationMessage | None:

@@ -7,14 +7,15 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.columns import Column, Columns
+from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
+from restate_node.ctl.columns import Column, Columns, successes
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.errors import parsing
 from restate_node.ctl.loglet_rows import (
     SERVERS,
-    Digests,
     Found,
     Infos,
+    Run,
     checked_info,
     digest_table,
     find_loglet,
@@ -25,17 +26,19 @@ from restate_node.ctl.loglet_rows import (
     run_documents,
     runs_of,
 )
-from restate_node.ctl.node_lists import parse_nodes
-from restate_node.ctl.node_states import FORCE_HELP, set_storage_states, states_report, storage_cell
+from restate_node.ctl.node_lists import known_nodes, parse_nodes
+from restate_node.ctl.node_states import set_storage_states, storage_cell
 from restate_node.ctl.render import Json, Report
 from restate_node.types.ids import PlainNodeId, parse_loglet_id, plain_text
 from restate_node.types.logs import Logs, ReplicatedSegment
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
-from restate_node.wire.pb.log_server_common_pb2 import Digest, LogletInfo
+from restate_node.wire.pb.log_server_common_pb2 import LogletInfo
 from restate_node.wire.pb.log_server_pb2 import GetDigestRequest, GetLogletInfoRequest
 from restate_node.wire.pb.methods import LogServerSvc
 
-_LOGLET_HELP = "Such as 0_1 (log 0, segment 1), or the raw number."
+Loglet = Annotated[
+    str, typer.Argument(metavar="LOGLET_ID", help="Such as 0_1 (log 0, segment 1), or its number.")
+]
 
 app = noun(
     "Low level: log servers, and single loglets on them.",
@@ -63,15 +66,13 @@ LOG_SERVERS = Columns[LogServer](
 
 @command(app, "list-servers", LOG_SERVERS)
 async def list_servers(session: Session) -> Report:
-    """Log servers, their storage state, and how many loglets name them.
+    """List the log servers with their storage state and the number of their loglets.
 
     HISTORICAL LOGLETS counts all segments of all logs, ACTIVE LOGLETS those that take appends.
 
-    \b
     Example:
       restatectl replicated-loglet servers
 
-    \b
     JSON:
       {"nodes_config_version", "logs_version", "servers": [{{columns}}]}
     """
@@ -81,43 +82,27 @@ async def list_servers(session: Session) -> Report:
 
 @command(app, "set-storage-state")
 async def set_storage_state(
-    session: Session,
-    node: Annotated[
-        list[str],
-        typer.Option("--node", "--nodes", metavar="NODES", help="Log servers: 1, N1 or N1,N2."),
-    ],
-    storage_state: Annotated[
-        StorageState, typer.Option("--storage-state", help="The state to set.")
-    ],
-    force: Annotated[bool, typer.Option("--force", help=FORCE_HELP)] = False,
+    session: Session, node: NodesOption, storage_state: NewStorageState, force: SkipChecks = False
 ) -> Report:
     """Set the storage state of log servers; the same as `nodes set-storage-state`.
 
-    \b
     Example:
       restatectl replicated-loglet set-storage-state --node 1 --storage-state read-only
 
-    \b
     JSON:
       {"nodes": [{"node", "before", "after"}], "warnings": […]}
     """
-    changed = await set_storage_states(session, parse_nodes(node), storage_state, force=force)
-    lines = [f"Node {c.node} storage-state updated from {c.before} to {c.after}" for c in changed]
-    return states_report(changed, lines)
+    line = "Node {} storage-state updated from {} to {}"
+    return await set_storage_states(session, parse_nodes(node), storage_state, line, force=force)
 
 
 @command(app, "info", SERVERS)
-async def loglet_info(
-    session: Session,
-    loglet: Annotated[str, typer.Argument(metavar="LOGLET_ID", help=_LOGLET_HELP)],
-) -> Report:
-    """One loglet: its parameters, and the tails that its log servers have.
+async def loglet_info(session: Session, loglet: Loglet) -> Report:
+    """Show the parameters of a loglet, and its tails on each log server.
 
-    \b
     Example:
       restatectl replicated-loglet info 0_1
 
-    \b
     JSON:
       {"loglet_id", "raw", "log", "segment", "sequencer", "replication", "nodeset",
        "servers": [{{columns}}]}
@@ -132,7 +117,7 @@ async def loglet_info(
 @command(app, "digest")
 async def loglet_digest(
     session: Session,
-    loglet: Annotated[str, typer.Argument(metavar="LOGLET_ID", help=_LOGLET_HELP)],
+    loglet: Loglet,
     first: Annotated[
         int | None, typer.Option("--from", min=1, help="First offset, included.")
     ] = None,
@@ -141,23 +126,20 @@ async def loglet_digest(
         bool, typer.Option("--under-replicated-only", "-u", help="Show only offsets with issues.")
     ] = False,
 ) -> Report:
-    """Which record of a loglet is on which log server.
+    """Show which log servers have which records of a loglet.
 
     X exists, A archived, T trimmed, blank not there, ? the node does not answer. Offsets with the
-    same picture share a line.
+    same status on each server share a line.
 
-    \b
     Examples:
       restatectl replicated-loglet digest 0_1
       restatectl replicated-loglet digest 0_1 --from 100 -u
 
-    \b
     JSON:
       as `info`, and {"runs": [{"from_offset", "to_offset", "nodes": {"N1": "exists"}, "issue"}]}
     """
     found, infos = await _found(session, loglet)
-    offsets = offset_range(infos, first, last)
-    runs = runs_of(await _digests(session, found, infos, offsets), offsets)
+    runs = await _runs(session, found, infos, offset_range(infos, first, last))
     copies = found.params.replication.copies
     document: Json = {
         **loglet_document(found),
@@ -165,7 +147,8 @@ async def loglet_digest(
         "runs": run_documents(runs, list(infos), copies),
     }
     table = digest_table(runs, infos, copies, only_issues=under_replicated_only)
-    lines = loglet_lines(found, _observed_tail(infos))
+    tails = [info.header.known_global_tail for info in successes(infos).values()]
+    lines = loglet_lines(found, max(tails, default=None))
     return Report(document, (table, "", *lines), _silence(infos))
 
 
@@ -203,10 +186,8 @@ def effective_nodes(found: Found, configuration: NodesConfiguration) -> list[Nod
 
 
 async def _found(session: Session, text: str) -> tuple[Found, Infos]:
-    try:
+    with parsing("invalid loglet id"):
         loglet = parse_loglet_id(text)
-    except ValueError as error:
-        raise UsageError(f"invalid loglet id: {error}") from None
     cluster = session.cluster
     found = find_loglet(loglet, await cluster.logs())
     nodes = effective_nodes(found, await cluster.nodes_configuration())
@@ -220,41 +201,20 @@ async def _found(session: Session, text: str) -> tuple[Found, Infos]:
     return found, {node.id: answer for node, answer in zip(nodes, answers, strict=True)}
 
 
-async def _digests(session: Session, found: Found, infos: Infos, offsets: range) -> Digests:
-    """Of the nodes that answered before; the errors of the others."""
+async def _runs(session: Session, found: Found, infos: Infos, offsets: range) -> list[Run]:
+    """Ask the log servers that have answered before which of the offsets they have."""
     if not offsets:
-        return infos_errors(infos)
-    cluster = session.cluster
-    configuration = await cluster.nodes_configuration()
-    asked = [
-        node
-        for node in effective_nodes(found, configuration)
-        if not isinstance(infos[node.id], CtlError)
-    ]
+        return []
+    nodes = known_nodes(list(successes(infos)), await session.cluster.nodes_configuration())
     request = GetDigestRequest(
         loglet_id=found.params.loglet_id, from_offset=offsets.start, to_offset=offsets.stop - 1
     )
-
-    async def ask(node: Node) -> Digest:
-        response = await cluster.call(cluster.link_to(node), LogServerSvc.GetDigest, request)
-        return response.digest
-
-    answers = await cluster.each(asked, ask)
-    return infos_errors(infos) | {n.id: a for n, a in zip(asked, answers, strict=True)}
-
-
-def infos_errors(infos: Infos) -> dict[PlainNodeId, Digest | CtlError]:
-    """The nodes that did not answer."""
-    return {node: info for node, info in infos.items() if isinstance(info, CtlError)}
-
-
-def _observed_tail(infos: Infos) -> int | None:
-    known = [i.header.known_global_tail for i in infos.values() if not isinstance(i, CtlError)]
-    return max(known, default=None)
+    answers = successes(await session.cluster.ask_nodes(nodes, LogServerSvc.GetDigest, request))
+    return runs_of([answers[n].digest if n in answers else None for n in sorted(infos)], offsets)
 
 
 def _silence(infos: Infos) -> tuple[str, ...]:
     """A problem if no log server answers; some may be down."""
-    if not infos or any(not isinstance(info, CtlError) for info in infos.values()):
+    if not infos or successes(infos):
         return ()
     return ("no log server of the nodeset answers: see `restatectl nodes list --extra`",)

@@ -7,21 +7,24 @@ repository: so operators need no access to it, and no credentials.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Annotated
 
 import typer
 
+from restate_node.ctl.arguments import LSN_MAX, RangesOrAll
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.connection import CallsFailed
 from restate_node.ctl.epoch_edits import chosen_partitions
 from restate_node.ctl.errors import CtlError
+from restate_node.ctl.progress import Progress
 from restate_node.ctl.render import Json, Report
-from restate_node.ctl.snapshot_checks import verify_all
 from restate_node.ctl.snapshot_rows import (
     KEPT,
     VERIFIED,
     Listing,
+    Verdict,
+    VerificationResult,
     list_report,
     problems_by_reason,
     verify_report,
@@ -33,9 +36,14 @@ from restate_node.wire.pb.cluster_ctrl_pb2 import (
     CreatePartitionSnapshotResponse,
 )
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
-from restate_node.wire.pb.operator_pb2 import ListSnapshotsRequest, ListSnapshotsResponse
+from restate_node.wire.pb.operator_pb2 import (
+    ListSnapshotsRequest,
+    ListSnapshotsResponse,
+    RetainedSnapshot,
+    VerifySnapshotRequest,
+    VerifySnapshotResponse,
+)
 
-LSN_MAX = (1 << 63) - 1
 EVERYTHING = "all"
 SNAPSHOT_PREFIX = "snap_"
 Answer = CreatePartitionSnapshotResponse | CtlError
@@ -46,15 +54,15 @@ app = noun("Snapshots of partitions.")
 @command(app, "create-snapshot")
 async def create_snapshot(
     session: Session,
-    ranges: Annotated[
-        list[str] | None, typer.Argument(metavar="[RANGES]", help="0, 1-4, 0-3,7 or all.")
-    ] = None,
+    ranges: RangesOrAll = None,
     partition_id: Annotated[
-        list[str] | None, typer.Option("--partition-id", metavar="RANGES", help="The same.")
+        list[str] | None, typer.Option(metavar="RANGES", help="The same as RANGES.")
     ] = None,
     min_lsn: Annotated[
         int | None,
-        typer.Option("--min-lsn", "-m", min=1, max=LSN_MAX, help="It must reach this LSN."),
+        typer.Option(
+            "--min-lsn", "-m", min=1, max=LSN_MAX, help="The snapshot must include this LSN."
+        ),
     ] = None,
     trim_log: Annotated[
         bool, typer.Option("--trim-log", "-t", help="Then trim the log up to the snapshot.")
@@ -62,14 +70,12 @@ async def create_snapshot(
 ) -> Report:
     """Publish a snapshot of partitions to the repository that their leaders are configured with.
 
-    Waits up to ten minutes, or --request-timeout. When that is over the leaders go on.
+    Waits up to ten minutes, or --request-timeout. After a timeout, the leaders continue.
 
-    \b
     Examples:
       restatectl snapshots create-snapshot 0-3
       restatectl snapshots create --trim-log
 
-    \b
     JSON:
       {"snapshots": [{"partition", "snapshot_id", "log", "min_applied_lsn", "error"}]}
     """
@@ -97,19 +103,12 @@ async def create_snapshot(
 
 
 @command(app, "list", KEPT)
-async def list_snapshots(
-    session: Session,
-    ranges: Annotated[
-        list[str] | None, typer.Argument(metavar="[RANGES]", help="0, 1-4, 0-3,7 or all.")
-    ] = None,
-) -> Report:
-    """The snapshots that the repository holds, newest first.
+async def list_snapshots(session: Session, ranges: RangesOrAll = None) -> Report:
+    """List the snapshots in the repository, newest first.
 
-    \b
     Example:
       restatectl snapshots list 0-3
 
-    \b
     JSON:
       {"snapshots": [{{columns}}]}
     """
@@ -127,22 +126,20 @@ async def verify(
 ) -> Report:
     """Read every byte of snapshots, and compare lengths and SHA-256 with their manifests.
 
-    A worker reads, and keeps nothing. Progress is shown on stderr; Ctrl-C ends the reading too.
+    A worker reads the files without storing them. Progress goes to stderr; Ctrl-C ends the check.
     The exit code is 1 if a snapshot is bad.
 
-    \b
     Examples:
       restatectl snapshots verify
       restatectl snapshots verify snap_1aZ0kRXjJTr0A1PZvNbIDPd
 
-    \b
     JSON:
       {"snapshots": [{{columns}}]}; result is ok, bad, gone or unknown
     """
     ids = {text for text in subjects or () if text.startswith(SNAPSHOT_PREFIX)}
     ranges = [text for text in subjects or () if text not in ids]
     listings = await _listings(session, await _chosen(session, ranges))
-    return verify_report(listings, await verify_all(session, listings, ids), ids)
+    return verify_report(listings, await _verify_all(session, listings, ids), ids)
 
 
 async def _chosen(session: Session, ranges: Sequence[str]) -> list[PartitionId]:
@@ -151,7 +148,7 @@ async def _chosen(session: Session, ranges: Sequence[str]) -> list[PartitionId]:
 
 
 async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list[Listing]:
-    """What any worker says about each partition."""
+    """Ask a worker for the snapshots of each partition."""
 
     async def one(partition: PartitionId) -> ListSnapshotsResponse:
         return await session.cluster.try_each(
@@ -167,8 +164,56 @@ async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list
     ]
 
 
+async def _verify_all(
+    session: Session, listings: Sequence[Listing], only: Collection[str]
+) -> list[Verdict]:
+    """One snapshot at a time: a worker reads several files of it at once already."""
+    chosen = [
+        (listing.partition, snapshot)
+        for listing in listings
+        for snapshot in listing.snapshots
+        if not only or snapshot.snapshot_id in only
+    ]
+    verdicts: list[Verdict] = []
+    for number, (partition, snapshot) in enumerate(chosen, start=1):
+        label = f"[{number}/{len(chosen)}] partition {partition}, {snapshot.snapshot_id}"
+        progress = Progress(label)
+        verdict = await _verify(session, partition, snapshot, progress)
+        progress.end(verdict.result.value)
+        verdicts.append(verdict)
+    return verdicts
+
+
+async def _verify(
+    session: Session, partition: PartitionId, listed: RetainedSnapshot, progress: Progress
+) -> Verdict:
+    found: list[RetainedSnapshot] = []
+    total = listed.size_bytes if listed.HasField("size_bytes") else None
+
+    def take(response: VerifySnapshotResponse) -> None:
+        if response.HasField("verdict"):
+            found.append(response.verdict)
+        else:
+            progress.show(response.read_bytes, total)
+
+    request = VerifySnapshotRequest(partition_id=partition, snapshot_id=listed.snapshot_id)
+    try:
+        await session.cluster.follow_any(OperatorSvc.VerifySnapshot, request, Role.WORKER, take)
+    except CallsFailed as failed:
+        gone = failed.last_is("NOT_FOUND")
+        result = VerificationResult.GONE if gone else VerificationResult.UNKNOWN
+        return Verdict(partition, listed, result, None if gone else str(failed))
+    except CtlError as error:
+        return Verdict(partition, listed, VerificationResult.UNKNOWN, str(error))
+    if not found:
+        return Verdict(partition, listed, VerificationResult.UNKNOWN, "the worker sent no result")
+    if found[-1].HasField("problem"):
+        return Verdict(partition, found[-1], VerificationResult.BAD, found[-1].problem)
+    return Verdict(partition, found[-1], VerificationResult.OK, None)
+
+
 def overdue_text(failed: CallsFailed, partition: PartitionId, trim_log: bool) -> str:
-    """What happens after the wait is over, and what to do."""
+    """The error after a timeout: the leader continues the snapshot."""
     trimming = ", the log is not trimmed then" if trim_log else ""
     return (
         f"{failed.failures[-1]}; the leader goes on with it{trimming}: see `restatectl snapshots "

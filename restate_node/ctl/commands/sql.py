@@ -31,15 +31,13 @@ async def sql(
     """Run a query over nodes, logs, logs_tail_segments, partitions, partition_state,
     partition_replica_set, config, loglet_workers and bifrost_read_streams.
 
-    The last three have rows of every living node; those of others are reported as missing.
+    Each node contributes rows to the last three. The command reports nodes that do not answer.
 
-    \b
     Examples:
       restatectl sql "select name, state from nodes"
       restatectl sql "describe partition_state"
       restatectl sql --json "select * from logs where sequencer = 'N1:1'"
 
-    \b
     JSON:
       [{column: value, …}]: an object per row, without columns that are null
     """

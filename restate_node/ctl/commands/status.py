@@ -23,10 +23,9 @@ from restate_node.ctl.times import compact
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.logs import Logs, ReplicatedSegment
 from restate_node.types.nodes import Node, NodesConfiguration, Role
-from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateRequest
 from restate_node.wire.pb.cluster_pb2 import AliveNode, ClusterState, NodeState, RunMode
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus
-from restate_node.wire.pb.methods import ClusterCtrlSvc, MetadataServerSvc
+from restate_node.wire.pb.methods import MetadataServerSvc
 
 COLUMNS = (
     *("NODE-ID", "NAME", "UPTIME", "METADATA", "LEADER", "FOLLOWER", "NODESET-MEMBER"),
@@ -43,21 +42,17 @@ async def status(
     session: Session,
     extra: Annotated[
         bool,
-        typer.Option(
-            "--extra", help="The long form: nodes, logs, partitions and metadata servers in full."
-        ),
+        typer.Option("--extra", help="List nodes, logs, partitions and metadata servers."),
     ] = False,
 ) -> Report:
-    """One row per node: what it leads, follows, stores and orders.
+    """Show each node with its state, and the number of its partitions and logs.
 
-    LEADER and FOLLOWER count partitions; +n are on their way. NODESET-MEMBER counts the logs that
-    the node stores copies of, SEQUENCER the logs whose records it orders.
+    LEADER and FOLLOWER count partitions; +n are changing to that mode. NODESET-MEMBER counts the
+    logs that the node stores copies of, SEQUENCER the logs whose records it orders.
 
-    \b
     Example:
       restatectl status
 
-    \b
     JSON:
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
        "disk_is_full", "clock_ahead_ms", "metadata", "leader", "follower", "nodeset_member",
@@ -71,10 +66,7 @@ async def status(
     if extra:
         return await _long_form(session)
     logs = await session.cluster.logs()
-    response = await session.cluster.try_each(
-        ClusterCtrlSvc.GetClusterState, ClusterStateRequest(), Role.ADMIN
-    )
-    state = response.cluster_state
+    state = await session.cluster.state()
     return status_report(
         configuration, logs, state, await _metadata_states(session, configuration, state)
     )
@@ -126,16 +118,9 @@ def _troubles(node: str, state: AliveNode) -> Iterator[str]:
 
 def count(node: Node, state: NodeState, logs: Logs) -> Counts:
     """The partitions that run there, and the newest segments that name it."""
-    generational = (
-        (state.alive.generational_node_id.id, state.alive.generational_node_id.generation)
-        if state.HasField("alive")
-        else None
-    )
+    generational = _generational(state.alive) if state.HasField("alive") else None
     tails = [c.tail.params for c in logs.chains.values() if isinstance(c.tail, ReplicatedSegment)]
-    modes = [
-        (p.effective_mode, p.planned_mode)
-        for p in (state.alive.partitions.values() if generational else ())
-    ]
+    modes = [(p.effective_mode, p.planned_mode) for p in state.alive.partitions.values()]
     return Counts(
         leader=modes.count((RunMode.LEADER, RunMode.LEADER)),
         becoming=modes.count((RunMode.FOLLOWER, RunMode.LEADER)),
@@ -143,11 +128,7 @@ def count(node: Node, state: NodeState, logs: Logs) -> Counts:
         resigning=modes.count((RunMode.LEADER, RunMode.FOLLOWER)),
         broken=sum(1 for p in state.alive.partitions.values() if p.broken_reason),
         nodeset_member=sum(1 for params in tails if node.id in params.nodeset),
-        sequencer=sum(
-            1
-            for params in tails
-            if (params.sequencer.id, params.sequencer.generation) == generational
-        ),
+        sequencer=sum(str(params.sequencer) == generational for params in tails),
     )
 
 
@@ -202,15 +183,12 @@ async def _metadata_states(
         for node in configuration.with_role(Role.METADATA_SERVER)
         if node.id in state.nodes and state.nodes[node.id].HasField("alive")
     ]
-    answers = await cluster.each(
-        servers,
-        lambda node: cluster.call(cluster.link_to(node), MetadataServerSvc.Status, Empty()),
-    )
+    answers = await cluster.ask_nodes(servers, MetadataServerSvc.Status, Empty())
     return {
-        node.id: "ERR!"
+        node: "ERR!"
         if isinstance(answer, CtlError)
         else status_text(MetadataServerStatus.Name(answer.status))
-        for node, answer in zip(servers, answers, strict=True)
+        for node, answer in answers.items()
     }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 from enum import Enum
 from typing import Annotated
 
@@ -12,9 +12,7 @@ from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes, parse_nodes
 from restate_node.ctl.render import Cell, CellLike, Json, Report, Style, Table
-from restate_node.types.ids import plain_text
-from restate_node.types.nodes import Node
-from restate_node.wire.pb import common_pb2
+from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import (
     TriggerCompactionRequest,
@@ -33,12 +31,6 @@ class Database(Enum):
     METADATA_SERVER = "metadata-server"
 
 
-_KINDS = {
-    Database.PARTITION_STORE: common_pb2.DK_PARTITION_STORE,
-    Database.LOG_SERVER: common_pb2.DK_LOG_SERVER,
-    Database.METADATA_SERVER: common_pb2.DK_METADATA_SERVER,
-}
-
 app = noun("The databases on the disks of the nodes.")
 
 
@@ -46,47 +38,43 @@ app = noun("The databases on the disks of the nodes.")
 async def compact(
     session: Session,
     database: Annotated[
-        list[Database] | None, typer.Option("--database", "-d", help="Of this kind; else all.")
+        list[Database] | None,
+        typer.Option("--database", "-d", help="Only this kind. Default: all."),
     ] = None,
     node: Annotated[
-        list[str] | None, typer.Option("--node", "-n", metavar="NODES", help="N1,N2; else all.")
+        list[str] | None,
+        typer.Option("--node", "-n", metavar="NODES", help="Only these nodes: N1,N2."),
     ] = None,
 ) -> Report:
-    """Merge the files of RocksDB databases: gives the disk space of deleted records back.
+    """Compact RocksDB databases, to free the disk space of deleted records.
 
-    Costs much reading and writing; appends may be slower meanwhile.
+    A compaction reads and writes much data, so appends may be slower meanwhile.
 
-    \b
     Example:
       restatectl storage compact --database log-server --node N1
 
-    \b
     JSON:
       {"results": [{"node", "database", "success", "column_families", "error"}]}
     """
     configuration = await session.cluster.nodes_configuration()
     nodes = known_nodes(parse_nodes(node), configuration) if node else configuration.members()
-    request = TriggerCompactionRequest(databases=[_KINDS[kind] for kind in database or ()])
+    request = TriggerCompactionRequest(databases=[f"DK_{kind.name}" for kind in database or ()])
     session.show(f"Triggering compaction on {len(nodes)} node(s)...")
 
-    async def ask(member: Node) -> TriggerCompactionResponse:
-        link = session.cluster.link_to(member)
-        return await session.cluster.call(
-            link, NodeCtlSvc.TriggerCompaction, request, COMPACTION_TIMEOUT_MS
-        )
-
-    return compaction_report(nodes, await session.cluster.each(nodes, ask))
+    method = NodeCtlSvc.TriggerCompaction
+    answers = await session.cluster.ask_nodes(nodes, method, request, COMPACTION_TIMEOUT_MS)
+    return compaction_report(answers)
 
 
 def compaction_report(
-    nodes: Sequence[Node], answers: Sequence[TriggerCompactionResponse | CtlError]
+    answers: Mapping[PlainNodeId, TriggerCompactionResponse | CtlError],
 ) -> Report:
     """A row per database; failures are rows and problems."""
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
     problems: list[str] = []
-    for member, answer in zip(nodes, answers, strict=True):
-        name = plain_text(member.id)
+    for node, answer in answers.items():
+        name = plain_text(node)
         if isinstance(answer, CtlError):
             rows.append((name, "", Cell("FAILED", Style.BAD), ""))
             problems.append(f"compaction on {name}: {answer}")

@@ -9,29 +9,21 @@ controller; both move, so all nodes are asked.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
 import typer
 
+from restate_node.ctl.columns import Column, Columns, Moment, successes, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.connection import CallsFailed
 from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.ctl.id_ranges import unknown_text
-from restate_node.ctl.plan_rows import PlanRow, log_rows, partition_rows
-from restate_node.ctl.render import Block, Json, Report
-from restate_node.ctl.times import TimeStyle, iso8601
+from restate_node.ctl.id_ranges import known_ids
+from restate_node.ctl.plan_rows import CHANGES, Plan
+from restate_node.ctl.render import Json, Report
+from restate_node.ctl.times import TimeStyle
 from restate_node.types.ids import plain_text
-from restate_node.types.nodes import Node, Role
-from restate_node.wire.pb.cluster_ctrl_pb2 import GetClusterConfigurationRequest
-from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
-from restate_node.wire.pb.operator_pb2 import (
-    Event,
-    GetEventsRequest,
-    GetEventsResponse,
-    PlanConfigurationRequest,
-)
+from restate_node.wire.pb.methods import OperatorSvc
+from restate_node.wire.pb.operator_pb2 import Event, GetEventsRequest, PlanConfigurationRequest
 
 EVENTS_SHOWN_DEFAULT = 20
 NO_SERVICE = "the nodes of this cluster do not keep their decisions: they are no restate-node"
@@ -42,26 +34,33 @@ app = noun("Why a log or a partition is where it is: decisions, their inputs and
 
 Last = Annotated[int, typer.Option("--last", min=1, help="Show the last N decisions.")]
 
+EVENTS = Columns[Event](
+    Column("", "at", via("at_ms", Moment)),
+    Column("", "node", "node"),
+    Column("", "decision", "decision"),
+    Column("", "reason", "reason"),
+    Column("", "inputs", lambda event: dict(event.inputs)),
+    Column("", "alternatives", lambda event: list(event.alternatives)),
+)
 
-@command(app, "log")
+
+@command(app, "log", EVENTS)
 async def why_log(
     session: Session,
     log: Annotated[int, typer.Argument(metavar="LOG_ID", min=0)],
     last: Last = EVENTS_SHOWN_DEFAULT,
 ) -> Report:
-    """Why a log has its nodeset, replication and sequencer.
+    """Explain why a log has its nodeset, replication and sequencer.
 
-    \b
     Example:
       restatectl why log 0
 
-    \b
     JSON:
-      {"kind", "id", "now": {"now", "then", "why"}, "events": [{"at", "node", "decision", "reason",
-       "inputs", "alternatives"}], "silent": [{"node", "reason"}]}
+      {"kind", "id", "now": {"now", "then", "why"}, "events": [{{columns}}],
+       "silent": [{"node", "reason"}]}
     """
     logs = await session.cluster.logs()
-    _check("log", log, sorted(logs.chains))
+    known_ids("log", [log], logs.chains)
     return await _why(session, "log", log, last)
 
 
@@ -71,57 +70,55 @@ async def why_partition(
     partition: Annotated[int, typer.Argument(metavar="PARTITION_ID", min=0)],
     last: Last = EVENTS_SHOWN_DEFAULT,
 ) -> Report:
-    """Why a partition has its replicas and its leader.
+    """Explain why a partition has its replicas and its leader.
 
-    \b
     Example:
       restatectl why partition 3
 
-    \b
     JSON:
       as `why log`
     """
     table = await session.cluster.partition_table()
-    _check("partition", partition, sorted(table.partitions))
+    known_ids("partition", [partition], table.partitions)
     return await _why(session, "partition", partition, last)
 
 
-@dataclass(frozen=True, slots=True)
-class Story:
-    """All that is known about one log or partition."""
+async def _why(session: Session, kind: Kind, number: int, last: int) -> Report:
+    """The current placement, then the last decisions, oldest first."""
+    request = (
+        GetEventsRequest(log_id=number) if kind == "log" else GetEventsRequest(partition_id=number)
+    )
+    nodes = (await session.cluster.nodes_configuration()).members()
+    answers = await session.cluster.ask_nodes(nodes, OperatorSvc.GetEvents, request)
+    silent = [(plain_text(n), _reason(a)) for n, a in answers.items() if isinstance(a, CtlError)]
+    if len(silent) == len(nodes):
+        raise CtlError("; ".join(f"{node}: {reason}" for node, reason in silent))
+    events = [event for answer in successes(answers).values() for event in answer.events]
+    events = sorted(events, key=lambda event: event.at_ms)[-last:]
+    now = await _now(session, kind, number)
 
-    kind: Kind
-    number: int
-    now: PlanRow | None
-    events: Sequence[Event]
-    silent: Sequence[tuple[str, str]]
-
-
-def why_report(story: Story, times: TimeStyle) -> Report:
-    """The present, then the decisions, oldest first."""
-    blocks: list[Block] = [f"{story.kind.capitalize()} {story.number}", *_now_lines(story.now)]
-    for event in story.events:
-        blocks += _event_lines(event, times)
-    if not story.events:
-        blocks += ["", "No decision is remembered: nodes forget theirs when they restart."]
-    for node, reason in story.silent:
-        blocks.append(f"Decisions of {node} are missing: {reason}")
+    lines = [f"{kind.capitalize()} {number}", *_now_lines(now)]
+    for event in events:
+        lines += _event_lines(event, session.times)
+    if not events:
+        lines += ["", "No decision is remembered: nodes forget theirs when they restart."]
+    lines += [f"Decisions of {node} are missing: {reason}" for node, reason in silent]
     document: Json = {
-        "kind": story.kind,
-        "id": story.number,
-        "now": None if story.now is None else _now_document(story.now),
-        "events": [_event_document(event) for event in story.events],
-        "silent": [{"node": node, "reason": reason} for node, reason in story.silent],
+        "kind": kind,
+        "id": number,
+        "now": None if now is None else CHANGES.documents([now])[0],
+        "events": EVENTS.documents(events),
+        "silent": [{"node": node, "reason": reason} for node, reason in silent],
     }
-    return Report(document, tuple(blocks))
+    return Report(document, tuple(lines))
 
 
-def _now_lines(now: PlanRow | None) -> tuple[str, ...]:
+def _now_lines(now: Plan | None) -> tuple[str, ...]:
     if now is None:
         return ()
-    if now.then is None:
-        return (f" Now: {now.now}", f" It stays: {now.why}")
-    return (f" Now: {now.now}", f" It will become: {now.then}", f" Because: {now.why}")
+    if not now.HasField("next"):
+        return (f" Now: {now.present}", f" It stays: {now.reason}")
+    return (f" Now: {now.present}", f" It will become: {now.next}", f" Because: {now.reason}")
 
 
 def _event_lines(event: Event, times: TimeStyle) -> list[str]:
@@ -134,71 +131,19 @@ def _event_lines(event: Event, times: TimeStyle) -> list[str]:
     return lines
 
 
-def _now_document(now: PlanRow) -> Json:
-    return {"now": now.now, "then": now.then, "why": now.why}
-
-
-def _event_document(event: Event) -> Json:
-    return {
-        "at": iso8601(event.at_ms),
-        "node": event.node,
-        "decision": event.decision,
-        "reason": event.reason,
-        "inputs": dict(event.inputs),
-        "alternatives": list(event.alternatives),
-    }
-
-
-def _check(kind: Kind, number: int, known: Sequence[int]) -> None:
-    problem = unknown_text(kind, [number], known)
-    if problem:
-        raise CtlError(problem)
-
-
-async def _why(session: Session, kind: Kind, number: int, last: int) -> Report:
-    cluster = session.cluster
-    request = GetEventsRequest()
-    if kind == "log":
-        request.log_id = number
-    else:
-        request.partition_id = number
-
-    async def ask(node: Node) -> GetEventsResponse:
-        return await cluster.call(cluster.link_to(node), OperatorSvc.GetEvents, request)
-
-    nodes = (await cluster.nodes_configuration()).members()
-    answers = await cluster.each(nodes, ask)
-    events: list[Event] = []
-    silent: list[tuple[str, str]] = []
-    for node, answer in zip(nodes, answers, strict=True):
-        match answer:
-            case CtlError():
-                silent.append((plain_text(node.id), _reason(answer)))
-            case GetEventsResponse():
-                events.extend(answer.events)
-    if len(silent) == len(nodes):
-        raise CtlError("; ".join(f"{node}: {reason}" for node, reason in silent))
-    events.sort(key=lambda event: event.at_ms)
-    now = await _now(session, kind, number)
-    return why_report(Story(kind, number, now, events[-last:], silent), session.times)
-
-
 def _reason(error: CtlError) -> str:
     if not isinstance(error, CallFailed):
         return str(error)
     return NO_SERVICE if error.status == "UNIMPLEMENTED" else error.reason
 
 
-async def _now(session: Session, kind: Kind, number: int) -> PlanRow | None:
+async def _now(session: Session, kind: Kind, number: int) -> Plan | None:
     """The present decision of the rules; None if no node can compute it."""
-    cluster = session.cluster
     try:
-        current = await cluster.try_each(
-            ClusterCtrlSvc.GetClusterConfiguration, GetClusterConfigurationRequest(), Role.ADMIN
-        )
-        request = PlanConfigurationRequest(configuration=current.cluster_configuration)
-        plan = await cluster.try_each(OperatorSvc.PlanConfiguration, request, Role.ADMIN)
+        request = PlanConfigurationRequest(configuration=await session.cluster.configuration())
+        plan = await session.cluster.ask_admin(OperatorSvc.PlanConfiguration, request)
     except CallsFailed:
         return None
-    rows = log_rows(plan.logs) if kind == "log" else partition_rows(plan.partitions)
-    return next((row for row in rows if row.number == number), None)
+    if kind == "log":
+        return next((log for log in plan.logs if log.log_id == number), None)
+    return next((one for one in plan.partitions if one.partition_id == number), None)
