@@ -13,14 +13,7 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from restate_node.types.ids import (
-    GenerationalNodeId,
-    LogId,
-    LogletId,
-    PlainNodeId,
-    SegmentIndex,
-    Version,
-)
+from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex, Version
 from restate_node.types.logs import (
     Chain,
     InMemorySegment,
@@ -37,8 +30,10 @@ from restate_node.types.replication import LocationScope, ReplicationProperty
 from restate_node.wire.storage_codec import (
     U32,
     U63,
+    NodeNumber,
+    built,
+    decode_json,
     decode_object,
-    decode_text,
     encode_changed,
     encode_shape,
     u64,
@@ -49,7 +44,7 @@ class _ReplicatedParams(msgspec.Struct):
     loglet_id: int
     sequencer: str
     replication: dict[LocationScope, int]
-    nodeset: list[U32]
+    nodeset: tuple[NodeNumber, ...]
 
 
 class _SealParams(msgspec.Struct):
@@ -91,12 +86,12 @@ class _Logs(msgspec.Struct):
 
 
 def decode_logs(data: bytes) -> Logs:
-    """From either encoding; CodecError if it is not one."""
+    """Decode a JSON or flexbuffers frame. Raises CodecError."""
     return decode_object(data, _Logs, lambda shape: _build_logs(shape, data))
 
 
 def encode_logs(logs: Logs) -> bytes:
-    """The JSON frame."""
+    """Encode as a JSON frame, with the unknown fields of its origin."""
     return encode_changed(
         _Logs(
             version=logs.version,
@@ -120,7 +115,7 @@ def encode_chain(chain: Chain) -> bytes:
 
 def decode_replicated_params(text: str) -> ReplicatedParams:
     """The JSON text of a replicated segment; CodecError if it is not one."""
-    return decode_text(text, _ReplicatedParams, _build_params)
+    return built(decode_json(text, _ReplicatedParams), _build_params)
 
 
 def encode_params(segment: Segment) -> str:
@@ -171,17 +166,10 @@ def _build_configuration(
 def _provider_shape(
     configuration: ProviderConfiguration,
 ) -> Literal["local", "in-memory"] | _Replicated:
-    match configuration.kind:
-        case ProviderKind.LOCAL:
-            return "local"
-        case ProviderKind.IN_MEMORY:
-            return "in-memory"
-        case ProviderKind.REPLICATED:
-            return _Replicated(
-                _ReplicatedProvider(
-                    str(configuration.replication), configuration.target_nodeset_size
-                )
-            )
+    if configuration.kind is not ProviderKind.REPLICATED:
+        return configuration.kind.value
+    replication, size = str(configuration.replication), configuration.target_nodeset_size
+    return _Replicated(_ReplicatedProvider(replication, size))
 
 
 def _build_chain(shape: _Chain) -> Chain:
@@ -198,9 +186,7 @@ def _build_segment(base: Lsn, shape: _Segment) -> Segment:
         params = decode_replicated_params(shape.params)
         return ReplicatedSegment(base, index, params, shape.created_at, shape.params)
     if shape.kind == "sealed":
-        return decode_text(
-            shape.params, _SealParams, lambda seal: _build_seal(base, index, seal, shape)
-        )
+        return _build_seal(base, index, decode_json(shape.params, _SealParams), shape)
     if not (shape.params.isascii() and shape.params.isdecimal() and len(shape.params) <= 20):
         raise ValueError(f"parameters of a {shape.kind} segment are {shape.params[:32]!r}")
     kind = ProviderKind(shape.kind)
@@ -224,7 +210,7 @@ def _build_params(shape: _ReplicatedParams) -> ReplicatedParams:
         loglet_id=LogletId(u64(shape.loglet_id)),
         sequencer=GenerationalNodeId.parse(shape.sequencer),
         replication=ReplicationProperty.of(shape.replication),
-        nodeset=tuple(PlainNodeId(node) for node in shape.nodeset),
+        nodeset=shape.nodeset,
     )
 
 
@@ -233,7 +219,7 @@ def _params_shape(params: ReplicatedParams) -> _ReplicatedParams:
         loglet_id=params.loglet_id,
         sequencer=str(params.sequencer),
         replication=dict(params.replication.factors),
-        nodeset=list(params.nodeset),
+        nodeset=params.nodeset,
     )
 
 

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from restate_node.types.data_format import format_of, objection
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
+from restate_node.types.ids import GenerationalNodeId, Version
 from restate_node.types.nodes import (
     TOMBSTONE,
     MetadataServerState,
@@ -30,6 +30,7 @@ from restate_node.wire.storage_codec import (
     U32,
     U63,
     CodecError,
+    NodeNumber,
     decode_object,
     decode_shape,
     encode_changed,
@@ -51,7 +52,7 @@ class _Worker(msgspec.Struct):
 
 class _Node(msgspec.Struct):
     name: str
-    current_generation: tuple[U32, U32]
+    current_generation: tuple[NodeNumber, U32]
     address: str
     roles: list[str]
     log_server_config: _LogServer | None = None
@@ -68,7 +69,7 @@ class _Entry(msgspec.Struct):
 class _NodesConfiguration(msgspec.Struct):
     version: U32
     cluster_name: str
-    nodes: list[tuple[U32, _Entry | Literal["Tombstone"]]]
+    nodes: list[tuple[NodeNumber, _Entry | Literal["Tombstone"]]]
     name_lookup: dict[str, U32]
     cluster_fingerprint: int | None = None
     modified_at: U63 | UnsetType | None = UNSET
@@ -112,7 +113,7 @@ def _newer_release(data: bytes) -> str | None:
 
 
 def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
-    """The JSON frame."""
+    """Encode as a JSON frame, with the unknown fields of its origin."""
     return encode_changed(
         _NodesConfiguration(
             version=configuration.version,
@@ -120,7 +121,7 @@ def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
             cluster_fingerprint=configuration.cluster_fingerprint,
             nodes=[(node_id, _entry(node)) for node_id, node in configuration.nodes.items()],
             name_lookup=dict(configuration.name_lookup),
-            modified_at=_unset_if_none(configuration.modified_at),
+            modified_at=UNSET if configuration.modified_at is None else configuration.modified_at,
             features=list(configuration.features),
         ),
         configuration.origin,
@@ -132,7 +133,7 @@ def _build(shape: _NodesConfiguration, origin: bytes) -> NodesConfiguration:
     return NodesConfiguration(
         version=Version(shape.version),
         cluster_name=shape.cluster_name,
-        nodes={PlainNodeId(node_id): _node(entry) for node_id, entry in shape.nodes},
+        nodes={node_id: _node(entry) for node_id, entry in shape.nodes},
         cluster_fingerprint=None if fingerprint is None else u64(fingerprint),
         modified_at=shape.modified_at or None,
         features=tuple(shape.features),
@@ -144,11 +145,10 @@ def _node(entry: _Entry | Literal["Tombstone"]) -> Node | Tombstone:
     if not isinstance(entry, _Entry):
         return TOMBSTONE
     shape = entry.node
-    node_id, generation = shape.current_generation
     metadata_server = shape.metadata_server_config or _MetadataServer()
     return Node(
         name=shape.name,
-        current_generation=GenerationalNodeId(PlainNodeId(node_id), generation),
+        current_generation=GenerationalNodeId(*shape.current_generation),
         address=shape.address,
         roles=frozenset(Role.parse(role) for role in shape.roles),
         storage_state=(shape.log_server_config or _LogServer()).storage_state,
@@ -176,7 +176,3 @@ def _entry(node: Node | Tombstone) -> _Entry | Literal["Tombstone"]:
             binary_version=UNSET if node.binary_version is None else node.binary_version,
         )
     )
-
-
-def _unset_if_none(value: int | None) -> int | UnsetType:
-    return UNSET if value is None else value

@@ -13,14 +13,7 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from restate_node.types.ids import (
-    GenerationalNodeId,
-    LeaderEpoch,
-    LogId,
-    PartitionId,
-    PlainNodeId,
-    Version,
-)
+from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId, Version
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.partitions import (
     EpochMetadata,
@@ -35,16 +28,11 @@ from restate_node.types.partitions import (
     ReplicaSetConfiguration,
 )
 from restate_node.types.replication import LocationScope, ReplicationProperty
-from restate_node.wire.storage_codec import U16, U32, U63, decode_object, encode_changed
-
-
-class _KeyRange(msgspec.Struct):
-    start: int
-    end: int
+from restate_node.wire.storage_codec import U16, U32, U63, NodeNumber, decode_object, encode_changed
 
 
 class _Partition(msgspec.Struct):
-    key_range: _KeyRange
+    key_range: KeyRange
     log_id: U32 | None = None
     db_name: str | None = None
     cf_name: str | None = None
@@ -64,18 +52,18 @@ class _PartitionTable(msgspec.Struct):
 class _ReplicaSet(msgspec.Struct):
     version: U32
     replication: str
-    replica_set: list[U32]
+    replica_set: tuple[NodeNumber, ...]
     modified_at: U63 = 0
     context: dict[str, str] = msgspec.field(default_factory=dict[str, str])
 
 
 class _Leader(msgspec.Struct):
     partition_id: U16
-    node_id: tuple[U32, U32]
+    node_id: tuple[NodeNumber, U32]
 
 
 class _Affinity(msgspec.Struct):
-    node: U32 | UnsetType = msgspec.field(name="Node", default=UNSET)
+    node: NodeNumber | UnsetType = msgspec.field(name="Node", default=UNSET)
     location: str | UnsetType = msgspec.field(name="Location", default=UNSET)
 
 
@@ -103,12 +91,12 @@ class _EpochMetadata(msgspec.Struct):
 
 
 def decode_partition_table(data: bytes) -> PartitionTable:
-    """From either encoding; CodecError if it is not one."""
+    """Decode a JSON or flexbuffers frame. Raises CodecError."""
     return decode_object(data, _PartitionTable, lambda shape: _build_table(shape, data))
 
 
 def encode_partition_table(table: PartitionTable) -> bytes:
-    """The JSON frame."""
+    """Encode as a JSON frame, with the unknown fields of its origin."""
     ordered = sorted(table.partitions.values(), key=lambda partition: partition.id)
     return encode_changed(
         _PartitionTable(
@@ -122,13 +110,17 @@ def encode_partition_table(table: PartitionTable) -> bytes:
 
 
 def decode_epoch_metadata(data: bytes) -> EpochMetadata:
-    """From either encoding; CodecError if it is not one."""
+    """Decode a JSON or flexbuffers frame. Raises CodecError."""
     return decode_object(data, _EpochMetadata, lambda shape: _build_epoch_metadata(shape, data))
 
 
 def encode_epoch_metadata(metadata: EpochMetadata, partition: PartitionId) -> bytes:
     """The JSON frame; the partition's number is repeated beside the leader."""
-    leader = metadata.leader
+    leader, policy = metadata.leader, metadata.leadership_policy
+    leadership = _LeadershipPolicy(
+        _affinity_shape(policy.affinity), _freeze_shape(policy.freeze_reason)
+    )
+    placement = _PlacementPolicy(_freeze_shape(metadata.placement_policy.freeze_reason))
     return encode_changed(
         _EpochMetadata(
             version=metadata.version,
@@ -136,8 +128,8 @@ def encode_epoch_metadata(metadata: EpochMetadata, partition: PartitionId) -> by
             epoch=metadata.epoch,
             current=_replica_set_shape(metadata.current),
             next=_replica_set_shape(metadata.next),
-            leadership_policy=_leadership_shape(metadata.leadership_policy),
-            placement_policy=_placement_shape(metadata.placement_policy),
+            leadership_policy=UNSET if leadership == _LeadershipPolicy() else leadership,
+            placement_policy=UNSET if placement == _PlacementPolicy() else placement,
         ),
         metadata.origin,
     )
@@ -158,17 +150,12 @@ def _build_table(shape: _PartitionTable, origin: bytes) -> PartitionTable:
 
 def _build_partition(number: PartitionId, shape: _Partition) -> Partition:
     log = LogId(number if shape.log_id is None else shape.log_id)
-    key_range = KeyRange(shape.key_range.start, shape.key_range.end)
-    return Partition(number, log, key_range, cf_name=shape.cf_name, db_name=shape.db_name)
+    return Partition(number, log, shape.key_range, cf_name=shape.cf_name, db_name=shape.db_name)
 
 
 def _partition_shape(partition: Partition) -> _Partition:
-    return _Partition(
-        key_range=_KeyRange(partition.key_range.start, partition.key_range.end),
-        log_id=None if partition.log_id == partition.id else partition.log_id,
-        db_name=partition.db_name,
-        cf_name=partition.cf_name,
-    )
+    log = None if partition.log_id == partition.id else partition.log_id
+    return _Partition(partition.key_range, log, partition.db_name, partition.cf_name)
 
 
 def _build_replication(shape: Literal["everywhere"] | _Limit) -> ReplicationProperty | None:
@@ -194,23 +181,20 @@ def _replication_shape(
 
 def _build_epoch_metadata(shape: _EpochMetadata, origin: bytes) -> EpochMetadata:
     epoch = shape.version if shape.epoch is None else shape.epoch
+    leadership = shape.leadership_policy or _LeadershipPolicy()
+    placement = shape.placement_policy or _PlacementPolicy()
     return EpochMetadata(
         version=Version(shape.version),
         epoch=LeaderEpoch(epoch),
-        leader=_build_leader(shape.leader_metadata),
+        leader=shape.leader_metadata and GenerationalNodeId(*shape.leader_metadata.node_id),
         current=_build_replica_set(shape.current),
         next=_build_replica_set(shape.next),
-        leadership_policy=_build_leadership(shape.leadership_policy),
-        placement_policy=_build_placement(shape.placement_policy),
+        leadership_policy=LeadershipPolicy(
+            _build_affinity(leadership.affinity), _freeze_reason(leadership.freeze)
+        ),
+        placement_policy=PlacementPolicy(_freeze_reason(placement.freeze)),
         origin=origin,
     )
-
-
-def _build_leader(shape: _Leader | None) -> GenerationalNodeId | None:
-    if shape is None:
-        return None
-    node, generation = shape.node_id
-    return GenerationalNodeId(PlainNodeId(node), generation)
 
 
 def _build_replica_set(shape: _ReplicaSet | None) -> ReplicaSetConfiguration | None:
@@ -219,7 +203,7 @@ def _build_replica_set(shape: _ReplicaSet | None) -> ReplicaSetConfiguration | N
     return ReplicaSetConfiguration(
         version=Version(shape.version),
         replication=ReplicationProperty.parse(shape.replication),
-        replica_set=tuple(PlainNodeId(node) for node in shape.replica_set),
+        replica_set=shape.replica_set,
         modified_at=shape.modified_at,
         context=shape.context,
     )
@@ -231,44 +215,24 @@ def _replica_set_shape(replica_set: ReplicaSetConfiguration | None) -> _ReplicaS
     return _ReplicaSet(
         version=replica_set.version,
         replication=str(replica_set.replication),
-        replica_set=list(replica_set.replica_set),
+        replica_set=replica_set.replica_set,
         modified_at=replica_set.modified_at,
         context=dict(replica_set.context),
     )
-
-
-def _build_leadership(shape: _LeadershipPolicy | UnsetType | None) -> LeadershipPolicy:
-    if not isinstance(shape, _LeadershipPolicy):
-        return LeadershipPolicy()
-    return LeadershipPolicy(_build_affinity(shape.affinity), _freeze_reason(shape.freeze))
 
 
 def _build_affinity(shape: _Affinity | UnsetType | None) -> LeaderAffinity | None:
     if not isinstance(shape, _Affinity):
         return None
     if not isinstance(shape.node, UnsetType):
-        return NodeAffinity(PlainNodeId(shape.node))
+        return NodeAffinity(shape.node)
     if not isinstance(shape.location, UnsetType):
         return LocationAffinity(NodeLocation.parse(shape.location))
     raise ValueError("a leader affinity names neither Node nor Location")
 
 
-def _build_placement(shape: _PlacementPolicy | UnsetType | None) -> PlacementPolicy:
-    if not isinstance(shape, _PlacementPolicy):
-        return PlacementPolicy()
-    return PlacementPolicy(_freeze_reason(shape.freeze))
-
-
 def _freeze_reason(shape: _Freeze | UnsetType | None) -> str | None:
     return shape.reason if isinstance(shape, _Freeze) else None
-
-
-def _leadership_shape(policy: LeadershipPolicy) -> _LeadershipPolicy | UnsetType:
-    if policy == LeadershipPolicy():
-        return UNSET
-    return _LeadershipPolicy(
-        affinity=_affinity_shape(policy.affinity), freeze=_freeze_shape(policy.freeze_reason)
-    )
 
 
 def _affinity_shape(affinity: LeaderAffinity | None) -> _Affinity | UnsetType:
@@ -279,12 +243,6 @@ def _affinity_shape(affinity: LeaderAffinity | None) -> _Affinity | UnsetType:
             return _Affinity(node=node)
         case LocationAffinity(location):
             return _Affinity(location=str(location))
-
-
-def _placement_shape(policy: PlacementPolicy) -> _PlacementPolicy | UnsetType:
-    if policy == PlacementPolicy():
-        return UNSET
-    return _PlacementPolicy(freeze=_freeze_shape(policy.freeze_reason))
 
 
 def _freeze_shape(reason: str | None) -> _Freeze | UnsetType:

@@ -19,7 +19,7 @@ remembered. Only new ones are read or written; the texts of all others are copie
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Generic, Literal, TypeVar
 
 import msgspec
@@ -197,11 +197,11 @@ class _Schema(msgspec.Struct, Generic[_AsService]):
 
 
 class _Outline(_Schema[msgspec.Raw]):
-    """With services as texts."""
+    """The schema with each service as undecoded JSON."""
 
 
 class _Whole(_Schema[_Service]):
-    """With all that this release knows."""
+    """The schema with all fields that this release knows."""
 
 
 def decode_schema(data: bytes) -> Schema:
@@ -211,7 +211,7 @@ def decode_schema(data: bytes) -> Schema:
 
 
 def encode_schema(schema: Schema) -> bytes:
-    """The JSON frame."""
+    """Encode as a JSON frame, with the unknown fields of its origin."""
     assert schema.problem is None, "a schema that could not be read must not be written"
     blob = encode_shape(
         _Outline(
@@ -226,7 +226,7 @@ def encode_schema(schema: Schema) -> bytes:
 
 
 def _is_own(data: bytes) -> bool:
-    """Whether this release writes the same."""
+    """Whether this release would write exactly these bytes."""
     if not is_json(data):
         return False
     outline = decode_shape(data, _Outline)
@@ -235,7 +235,7 @@ def _is_own(data: bytes) -> bool:
 
 
 class _KnownServices:
-    """Services and their texts, of which each gives the other: neither ever changes."""
+    """A cache of services and their JSON texts, in both directions. Both are immutable."""
 
     def __init__(self) -> None:
         self._services: dict[bytes, Service] = {}
@@ -243,14 +243,14 @@ class _KnownServices:
         """By identity; the service is kept with it, so that no other gets its number."""
 
     def value(self, text: bytes) -> Service:
-        """Raises CodecError, ValueError."""
+        """Decode a service. Raises CodecError, ValueError."""
         service = self._services.get(text)
         if service is None:
             service = self._services[text] = _build_service(decode_json(text, _Service))
         return service
 
     def text(self, service: Service) -> bytes:
-        """As this release writes it."""
+        """Encode a service."""
         known = self._texts.get(id(service))
         if known is None:
             if len(self._texts) >= SERVICES_KNOWN_MAX:
@@ -331,16 +331,7 @@ def _build_service(shape: _Service) -> Service:
         handlers=_by("handler", {handler.name: handler for handler in handlers}, len(handlers)),
         documentation=shape.documentation,
         metadata=shape.metadata,
-        overrides=Overrides(
-            idempotency_retention_ms=_of_text(shape.idempotency_retention),
-            workflow_completion_retention_ms=_of_text(shape.workflow_completion_retention),
-            journal_retention_ms=_of_text(shape.journal_retention),
-            inactivity_timeout_ms=_of_text(shape.inactivity_timeout),
-            abort_timeout_ms=_of_text(shape.abort_timeout),
-            enable_lazy_state=shape.enable_lazy_state,
-            eager_state_keys=_eager_keys(shape),
-            retry=_build_retry(shape),
-        ),
+        overrides=_build_overrides(shape),
     )
 
 
@@ -358,31 +349,31 @@ def _build_handler(shape: _Handler) -> Handler:
         output=_build_output(shape.output_rules),
         documentation=shape.documentation,
         metadata=shape.metadata,
-        overrides=Overrides(
-            idempotency_retention_ms=_of_duration(shape.idempotency_retention),
-            workflow_completion_retention_ms=_of_duration(shape.workflow_completion_retention),
-            journal_retention_ms=_of_duration(shape.journal_retention),
-            inactivity_timeout_ms=_of_duration(shape.inactivity_timeout),
-            abort_timeout_ms=_of_duration(shape.abort_timeout),
-            enable_lazy_state=shape.enable_lazy_state,
-            eager_state_keys=_eager_keys(shape),
-            retry=_build_retry(shape),
-        ),
+        overrides=_build_overrides(shape),
     )
 
 
-def _eager_keys(shape: _Tuned) -> tuple[str, ...]:
-    policy = shape.state_preload_policy
-    return tuple(policy.partial) if isinstance(policy, _Preload) else ()
+def _build_overrides(shape: _Service | _Handler) -> Overrides:
+    preload = shape.state_preload_policy
+    return Overrides(
+        idempotency_retention_ms=_ms(shape.idempotency_retention),
+        workflow_completion_retention_ms=_ms(shape.workflow_completion_retention),
+        journal_retention_ms=_ms(shape.journal_retention),
+        inactivity_timeout_ms=_ms(shape.inactivity_timeout),
+        abort_timeout_ms=_ms(shape.abort_timeout),
+        enable_lazy_state=shape.enable_lazy_state,
+        eager_state_keys=tuple(preload.partial) if isinstance(preload, _Preload) else (),
+        retry=_build_retry(shape),
+    )
 
 
 def _build_retry(shape: _Tuned) -> RetryOverrides:
     word = shape.retry_policy_on_max_attempts
     return RetryOverrides(
-        initial_interval_ms=_of_text(shape.retry_policy_initial_interval),
+        initial_interval_ms=_ms(shape.retry_policy_initial_interval),
         exponentiation_factor=shape.retry_policy_exponentiation_factor,
         attempts_max=shape.retry_policy_max_attempts,
-        interval_max_ms=_of_text(shape.retry_policy_max_interval),
+        interval_max_ms=_ms(shape.retry_policy_max_interval),
         on_attempts_max=None if word is None else _ON_ATTEMPTS_MAX[word],
     )
 
@@ -426,14 +417,10 @@ def _by(noun: str, found: Mapping[str, Any], count: int) -> Mapping[str, Any]:
     return found
 
 
-def _of_text(text: str | None) -> int | None:
-    return None if text is None else parse_duration_ms(text)
-
-
-def _of_duration(shape: _Duration | None) -> int | None:
-    if shape is None:
-        return None
-    return shape.secs * 1000 + math.ceil(shape.nanos / _NANOS_OF_MS)
+def _ms(duration: _Duration | str | None) -> int | None:
+    if isinstance(duration, _Duration):
+        return duration.secs * 1000 + math.ceil(duration.nanos / _NANOS_OF_MS)
+    return None if duration is None else parse_duration_ms(duration)
 
 
 # ------------------------------------------------------------------------------ writing
@@ -464,50 +451,43 @@ def _place_shape(deployment: Deployment) -> _DeploymentType:
 
 
 def _service_shape(service: Service) -> _Service:
-    own = service.overrides
     return _Service(
         name=service.name,
         ty=service.type.label,
         revision=service.revision,
         public=service.public,
         handlers=[_handler_shape(handler) for handler in service.handlers.values()],
-        documentation=service.documentation,
-        metadata=dict(service.metadata),
-        idempotency_retention=_text(own.idempotency_retention_ms),
-        workflow_completion_retention=_text(own.workflow_completion_retention_ms),
-        journal_retention=_text(own.journal_retention_ms),
-        inactivity_timeout=_text(own.inactivity_timeout_ms),
-        abort_timeout=_text(own.abort_timeout_ms),
-        enable_lazy_state=own.enable_lazy_state,
-        state_preload_policy=_Preload(list(own.eager_state_keys)) if own.eager_state_keys else None,
-        **_retry_fields(own.retry),
+        **_common_fields(service, _text),
     )
 
 
 def _handler_shape(handler: Handler) -> _Handler:
-    own = handler.overrides
     return _Handler(
         name=handler.name,
         target_ty=_TARGETS[handler.kind],
         input_rules=_InputRules([_input_shape(rule) for rule in handler.input.rules]),
         output_rules=_output_shape(handler.output),
         public=handler.public,
-        documentation=handler.documentation,
-        metadata=dict(handler.metadata),
-        idempotency_retention=_duration(own.idempotency_retention_ms),
-        workflow_completion_retention=_duration(own.workflow_completion_retention_ms),
-        journal_retention=_duration(own.journal_retention_ms),
-        inactivity_timeout=_duration(own.inactivity_timeout_ms),
-        abort_timeout=_duration(own.abort_timeout_ms),
-        enable_lazy_state=own.enable_lazy_state,
-        state_preload_policy=_Preload(list(own.eager_state_keys)) if own.eager_state_keys else None,
-        **_retry_fields(own.retry),
+        **_common_fields(handler, _duration),
     )
 
 
-def _retry_fields(retry: RetryOverrides) -> dict[str, Any]:
-    kind = retry.on_attempts_max
+def _common_fields(
+    owner: Service | Handler, duration: Callable[[int | None], object]
+) -> dict[str, Any]:
+    """The fields that services and handlers share. They differ in the form of their durations."""
+    own, retry = owner.overrides, owner.overrides.retry
+    keys, kind = list(own.eager_state_keys), retry.on_attempts_max
     return {
+        "documentation": owner.documentation,
+        "metadata": dict(owner.metadata),
+        "idempotency_retention": duration(own.idempotency_retention_ms),
+        "workflow_completion_retention": duration(own.workflow_completion_retention_ms),
+        "journal_retention": duration(own.journal_retention_ms),
+        "inactivity_timeout": duration(own.inactivity_timeout_ms),
+        "abort_timeout": duration(own.abort_timeout_ms),
+        "enable_lazy_state": own.enable_lazy_state,
+        "state_preload_policy": _Preload(keys) if keys else None,
         "retry_policy_initial_interval": _text(retry.initial_interval_ms),
         "retry_policy_exponentiation_factor": retry.exponentiation_factor,
         "retry_policy_max_attempts": retry.attempts_max,

@@ -15,6 +15,7 @@ ignored, unknown versions are not.
 from __future__ import annotations
 
 import re
+from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from typing import Final, Literal, TypeVar
 
@@ -44,11 +45,6 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 Shape = TypeVar("Shape")
 
 
-class _KeyRange(msgspec.Struct):
-    start: int
-    end: int
-
-
 class _File(msgspec.Struct, kw_only=True):
     column_family_name: str = ""
     name: str
@@ -72,7 +68,7 @@ class _Metadata(msgspec.Struct, kw_only=True):
     node_name: str
     created_at: str
     snapshot_id: str
-    key_range: _KeyRange
+    key_range: KeyRange
     log_id: U32
     min_applied_lsn: U63
     db_comparator_name: str = "leveldb.BytewiseComparator"
@@ -106,19 +102,16 @@ def decode_metadata(text: bytes) -> SnapshotMetadata:
 
 
 def encode_metadata(metadata: SnapshotMetadata) -> bytes:
-    """`metadata.json`."""
-    owner, snapshot, keys = metadata.owner, metadata.snapshot, metadata.key_range
+    """The content of `metadata.json`."""
+    snapshot = metadata.snapshot
     return _pretty(
         _Metadata(
             version=_version_text(metadata.format),
-            cluster_name=owner.cluster_name,
-            cluster_fingerprint=owner.cluster_fingerprint,
-            partition_id=owner.partition_id,
+            **asdict(metadata.owner),
             node_name=metadata.node_name,
             created_at=_time_text(snapshot.created_at_ms),
             snapshot_id=str(snapshot.snapshot_id),
-            key_range=_KeyRange(keys.start, keys.end),
-            log_id=owner.log_id,
+            key_range=metadata.key_range,
             min_applied_lsn=snapshot.min_applied_lsn,
             files=[_file_shape(file) for file in metadata.files],
         )
@@ -126,27 +119,15 @@ def encode_metadata(metadata: SnapshotMetadata) -> bytes:
 
 
 def decode_latest(text: bytes) -> LatestSnapshot:
-    """What is known of a partition's snapshots; CodecError if it is not that."""
+    """Decode `latest.json`. Raises CodecError."""
     return built(_shape(text, _Latest, "latest.json"), _build_latest)
 
 
 def encode_latest(latest: LatestSnapshot) -> bytes:
-    """`latest.json`."""
-    owner, newest = latest.owner, _retained_shape(latest.newest)
-    return _pretty(
-        _Latest(
-            partition_id=owner.partition_id,
-            log_id=owner.log_id,
-            cluster_name=owner.cluster_name,
-            cluster_fingerprint=owner.cluster_fingerprint,
-            node_name=latest.node_name,
-            created_at=newest.created_at,
-            snapshot_id=newest.snapshot_id,
-            min_applied_lsn=newest.min_applied_lsn,
-            path=newest.path,
-            retained_snapshots=[_retained_shape(known) for known in latest.retained],
-        )
-    )
+    """The content of `latest.json`."""
+    retained = [_retained_shape(known) for known in latest.retained]
+    about = asdict(latest.owner) | msgspec.structs.asdict(retained[0])
+    return _pretty(_Latest(**about, node_name=latest.node_name, retained_snapshots=retained))
 
 
 def _shape(text: bytes, shape: type[Shape], what: str) -> Shape:
@@ -166,12 +147,8 @@ def _build_metadata(shape: _Metadata) -> SnapshotMetadata:
     return SnapshotMetadata(
         owner=_build_owner(shape, shape.log_id),
         node_name=shape.node_name,
-        snapshot=RetainedSnapshot(
-            SnapshotId.parse(shape.snapshot_id),
-            Lsn(shape.min_applied_lsn),
-            _parse_time(shape.created_at),
-        ),
-        key_range=KeyRange(shape.key_range.start, shape.key_range.end),
+        snapshot=_build_snapshot(shape),
+        key_range=shape.key_range,
         files=tuple(_build_file(file) for file in shape.files),
         format=_parse_version(shape.version),
     )
@@ -223,12 +200,13 @@ def _build_latest(shape: _Latest) -> LatestSnapshot:
     )
 
 
+def _build_snapshot(shape: _Metadata | _Retained | _Latest) -> RetainedSnapshot:
+    snapshot, lsn = SnapshotId.parse(shape.snapshot_id), Lsn(shape.min_applied_lsn)
+    return RetainedSnapshot(snapshot, lsn, _parse_time(shape.created_at))
+
+
 def _build_retained(shape: _Retained | _Latest) -> RetainedSnapshot:
-    known = RetainedSnapshot(
-        SnapshotId.parse(shape.snapshot_id),
-        Lsn(shape.min_applied_lsn),
-        _parse_time(shape.created_at),
-    )
+    known = _build_snapshot(shape)
     if shape.path != known.path:
         raise CodecError(f"latest.json: path {shape.path[:80]!r} must be {known.path!r}")
     return known

@@ -19,7 +19,7 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from restate_node.types.ids import Version
+from restate_node.types.ids import PlainNodeId, Version
 from restate_node.wire.flexbuffers import FlexError, read_flexbuffer
 from restate_node.wire.unknown_fields import keep_unknown
 
@@ -34,6 +34,8 @@ U16 = Annotated[int, msgspec.Meta(ge=0, le=(1 << 16) - 1)]
 U32 = Annotated[int, msgspec.Meta(ge=0, le=(1 << 32) - 1)]
 U63 = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """LSNs and timestamps never reach the top bit; keys and fingerprints may: see `u64`."""
+
+NodeNumber = Annotated[PlainNodeId, msgspec.Meta(ge=0, le=(1 << 32) - 1)]
 
 Shape = TypeVar("Shape")
 Value = TypeVar("Value")
@@ -55,7 +57,7 @@ def decode_shape(data: bytes, shape: type[Shape]) -> Shape:
 
 
 def decode_json(text: bytes | str, shape: type[Shape]) -> Shape:
-    """The same for a part of an object: JSON without a frame."""
+    """Decode a part of an object, which is JSON without a frame."""
     try:
         return msgspec.json.decode(text, type=shape)
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
@@ -63,18 +65,13 @@ def decode_json(text: bytes | str, shape: type[Shape]) -> Shape:
 
 
 def is_json(data: bytes) -> bool:
-    """Which of the two encodings it has."""
+    """Whether the frame contains JSON."""
     return data[:1] == bytes((_JSON,))
 
 
 def decode_object(data: bytes, shape: type[Shape], build: Callable[[Shape], Value]) -> Value:
     """Decode, check, and build the value; a ValueError of the builder becomes a CodecError."""
     return built(decode_shape(data, shape), build)
-
-
-def decode_text(text: str, shape: type[Shape], build: Callable[[Shape], Value]) -> Value:
-    """The same for JSON inside a string, without a frame."""
-    return built(decode_json(text, shape), build)
 
 
 def built(shape: Shape, build: Callable[[Shape], Value]) -> Value:
@@ -100,12 +97,12 @@ def decode_any(data: bytes) -> dict[str, Any]:
 
 
 def encode_shape(shape: msgspec.Struct | dict[str, Any]) -> bytes:
-    """The JSON frame."""
+    """Encode an object as a JSON frame."""
     return bytes((_JSON,)) + msgspec.json.encode(shape)
 
 
 def encode_changed(shape: msgspec.Struct, origin: bytes | None) -> bytes:
-    """The JSON frame of what was read from `origin`, and changed since."""
+    """Encode an edited object, with the unknown fields of `origin`, which it was read from."""
     blob = encode_shape(shape)
     if origin is None:
         return blob
