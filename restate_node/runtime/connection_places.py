@@ -16,8 +16,6 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 from typing import Generic, TypeVar
 
-__all__ = ["ConnectionPlaces"]
-
 Connection = TypeVar("Connection", bound=Hashable)
 
 

@@ -22,6 +22,8 @@ from typing import Any, Final
 
 import structlog
 
+from restate_node.runtime.waiters import Waiters
+
 logger = structlog.get_logger(__name__)
 
 
@@ -86,13 +88,13 @@ class TaskCenter:
         self._tasks_max = tasks_max
         self._started = 0
         self._numbers: dict[asyncio.Task[Any], int] = {}
-        self._cause: asyncio.Future[ShutdownCause] | None = None
-        self._early_cause: ShutdownCause | None = None
+        self._cause: ShutdownCause | None = None
+        self._waiters = Waiters()
         self._stopping_stage = BEFORE_ALL_STAGES
 
     @property
     def is_stopping(self) -> bool:
-        return self._early_cause is not None
+        return self._cause is not None
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -117,18 +119,15 @@ class TaskCenter:
         self, reason: str, error: BaseException | None = None, task: int = 0
     ) -> None:
         """Ask the node to stop; the first cause counts."""
-        if self._early_cause is not None:
-            return
-        self._early_cause = ShutdownCause(reason, error, task)
-        if self._cause is not None and not self._cause.done():
-            self._cause.set_result(self._early_cause)
+        if self._cause is None:
+            self._cause = ShutdownCause(reason, error, task)
+            self._waiters.wake()
 
     async def shutdown_requested(self) -> ShutdownCause:
-        """Wait for the cause of the shutdown. One waiter: the node. Cancellation-safe."""
-        if self._early_cause is not None:
-            return self._early_cause
-        self._cause = asyncio.get_running_loop().create_future()
-        return await self._cause
+        """Wait for the cause of the shutdown. Cancellation-safe."""
+        while self._cause is None:
+            await self._waiters.wait()
+        return self._cause
 
     async def stop(
         self, *, timeout_s: float, before_stage: Callable[[int], None] | None = None

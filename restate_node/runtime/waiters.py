@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
+from contextlib import suppress
 
 
 class Waiters:
@@ -32,3 +34,10 @@ class Waiters:
         for future in futures:
             if not future.done():
                 future.set_result(None)
+
+
+async def wait_at_most(seconds: float, waiting: Awaitable[object]) -> None:
+    """Wait until `waiting` ends or the time is over. The caller checks what has happened."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await waiting

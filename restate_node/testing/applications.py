@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Final
 
 from restate_node.runtime.simulated.hosts import Death, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
@@ -18,8 +17,6 @@ from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing.asgi import AsgiApplication, AsgiService, check_application
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import Processes
-
-APPLICATIONS_MAX: Final = 100
 
 VirtualClock = Callable[[], int]
 

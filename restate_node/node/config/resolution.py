@@ -33,11 +33,11 @@ NAME_CHARACTERS_MAX = 128
 _JOINERS = {0x200C: None, 0x200D: None}
 """Parts of emoji and of words in some scripts, which Python does not call printable."""
 _ANY_ADDRESS = ("0.0.0.0", "::", "")
-Listener = TypeVar("Listener", AdminOptions, IngressOptions)
+Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
 
 
 def resolve(options: NodeOptions, hostname: str) -> NodeOptions:
-    """The same options with nothing left open; ConfigError when that cannot be done."""
+    """Fill in all options that follow from others. Raises ConfigError."""
     named = replace(options, node_name=options.node_name or hostname)
     if not named.node_name:
         raise ConfigError("node-name is not set and this host has no name: set node-name")
@@ -46,11 +46,13 @@ def resolve(options: NodeOptions, hostname: str) -> NodeOptions:
     if not _is_printable(str(named.location)):
         shown = ascii(str(named.location))
         raise ConfigError(f"location {shown} has unprintable characters: remove them")
-    placed = _place_node(named)
+    placed = _bind(named, named, named.tls.mode)
+    admin_tls = named.admin.tls_mode or named.tls.mode
+    ingress_tls = named.ingress.tls_mode or named.tls.mode
     complete = replace(
         placed,
-        admin=_place(placed.admin, placed),
-        ingress=_place(placed.ingress, placed),
+        admin=replace(_bind(placed.admin, placed, admin_tls), tls_mode=admin_tls),
+        ingress=replace(_bind(placed.ingress, placed, ingress_tls), tls_mode=ingress_tls),
         metadata_client=replace(
             placed.metadata_client,
             addresses=placed.metadata_client.addresses or (str(placed.advertised_address),),
@@ -61,7 +63,7 @@ def resolve(options: NodeOptions, hostname: str) -> NodeOptions:
 
 
 def _check_name(key: str, name: str) -> None:
-    """Names are directories, and lines of tables."""
+    """Raise ConfigError unless the name is usable for a directory and in tables."""
     if name in (".", "..") or len(name) > NAME_CHARACTERS_MAX or not _is_printable(name):
         shown = ascii(name[:NAME_CHARACTERS_MAX])
     elif "/" in name or "\\" in name:
@@ -95,7 +97,7 @@ def follow_limits(options: NodeOptions, given: Container[str]) -> NodeOptions:
 
 
 def settle_retries(options: NodeOptions) -> NodeOptions:
-    """Pauses of equal length, and operations without a second attempt, as numbers."""
+    """Express the retry policies `fixed-delay` and `none` by factor, interval and attempts."""
     values = {key: value for key, _, value in walk(options)}
 
     def settled(key: str, entry: Entry, value: Any) -> Any:
@@ -132,27 +134,11 @@ def choose_ports(
     )
 
 
-def _place_node(options: NodeOptions) -> NodeOptions:
-    address = options.bind_address or join_address(options.bind_ip, options.bind_port)
-    host, port = split_address(address, NodeOptions().bind_port)
-    advertised = options.advertised_address or _url(
-        options.tls.mode, options.advertised_host, host, port
-    )
-    return replace(
-        options,
-        bind_ip=host,
-        bind_port=port,
-        bind_address=join_address(host, port),
-        advertised_address=advertised,
-    )
-
-
-def _place(listener: Listener, node: NodeOptions) -> Listener:
+def _bind(listener: Listener, node: NodeOptions, tls_mode: TlsMode) -> Listener:
     ip = listener.bind_ip or node.bind_ip
     address = listener.bind_address or join_address(ip, listener.bind_port)
     host, port = split_address(address, type(listener)().bind_port)
     name = listener.advertised_host or node.advertised_host
-    tls_mode = listener.tls_mode or node.tls.mode
     advertised = listener.advertised_address or _url(tls_mode, name, host, port)
     return replace(
         listener,
@@ -160,7 +146,6 @@ def _place(listener: Listener, node: NodeOptions) -> Listener:
         bind_port=port,
         bind_address=join_address(host, port),
         advertised_address=advertised,
-        tls_mode=tls_mode,
     )
 
 

@@ -24,8 +24,6 @@ import os
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeAlias
 
-__all__ = ["FoundCredentials", "Session", "open_session"]
-
 PAUSE_SECONDS_MIN: Final = 0.5
 PAUSE_SECONDS_MAX: Final = 10.0
 """The pause between two searches. A search may ask the machine's metadata service, which takes up
@@ -86,9 +84,7 @@ class FoundCredentials:
         return lambda: None
 
     async def _search_again(self) -> Credentials:
-        from botocore.exceptions import (  # pyright: ignore[reportMissingTypeStubs]
-            NoCredentialsError,
-        )
+        from botocore.exceptions import NoCredentialsError  # pyright: ignore[reportMissingTypeStubs]
 
         now = asyncio.get_running_loop().time
         if now() < self._search_from:

@@ -23,8 +23,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["Courtesy"]
-
 BUSY_SHARE: Final = 0.25
 """An idle loop is at 0.02; one that competes for a processor gets less of it than it wants."""
 BUSY_SYNCS_PER_S: Final = 20.0

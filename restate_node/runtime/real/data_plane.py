@@ -46,8 +46,6 @@ from restate_node.runtime.real.keep_alive import keep_alive, limit_unacknowledge
 from restate_node.runtime.real.tls import TlsCalls
 from restate_node.runtime.waiters import Waiters
 
-__all__ = ["MAGIC", "DataPlane", "DataPlaneOptions", "Endpoint", "addresses_of", "parse_address"]
-
 MAGIC: Final = b"RSTN"
 VERSION: Final = 1
 PREFACE: Final = MAGIC + bytes((VERSION,))

@@ -36,7 +36,7 @@ from restate_node.runtime.ports import (
     Write,
 )
 from restate_node.runtime.real.courtesy import Courtesy
-from restate_node.runtime.real.file_pieces import write_piece
+from restate_node.runtime.real.file_pieces import make_directory, sync_directory, write_piece
 from restate_node.runtime.real.rocksdb import RocksStore, store_error
 from restate_node.runtime.real.rocksdb_options import StoreMemory
 from restate_node.runtime.real.threads import finish_in_thread
@@ -44,7 +44,6 @@ from restate_node.runtime.real.threads import finish_in_thread
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
-__all__ = ["RealDisk"]
 
 LOCK_FILE = ".lock"
 
@@ -64,7 +63,7 @@ class RealDisk:
         self._lock_descriptor: int | None = None
         self._stores: WeakValueDictionary[str, RocksStore] = WeakValueDictionary()
         with _mapped_errors(f"create data directory {base}"):
-            self._make_directory(self._base)
+            make_directory(self._base)
         with suppress(OSError):  # of a file system without permissions, or of another owner
             self._base.chmod(0o700)
 
@@ -110,7 +109,7 @@ class RealDisk:
         """Open or create a store; blocks for a few fsyncs. Raises StoreError, StoreLocked."""
         place = self._place(path)
         with _mapped_errors(f"open store {path}"):
-            self._make_directory(place)
+            make_directory(place)
         store = self._stores[path] = RocksStore(
             place, options, self.memory, self._place, self.courtesy.synced
         )
@@ -140,10 +139,10 @@ class RealDisk:
         place = self._place(path)
         beside = place.with_name(f".{place.name}.new")
         with _mapped_errors(f"write {path}"):
-            self._make_directory(place.parent)
+            make_directory(place.parent)
             _write_durably(beside, content)
             beside.replace(place)
-            _sync_directory(place.parent)
+            sync_directory(place.parent)
 
     def remove_tree(self, path: str) -> None:
         """Remove a file, or a directory with its content, durably. It need not exist."""
@@ -155,7 +154,7 @@ class RealDisk:
                 place.unlink()
             else:
                 return
-            _sync_directory(place.parent)
+            sync_directory(place.parent)
 
     async def discard(self, path: str) -> None:
         """`remove_tree` on a thread, because each large file takes milliseconds. If cancelled, it
@@ -178,10 +177,10 @@ class RealDisk:
         if new.exists():
             raise StoreError(f"rename {source}: something is at {target}: remove it first")
         with _mapped_errors(f"rename {source} to {target}"):
-            self._make_directory(new.parent)
+            make_directory(new.parent)
             old.rename(new)
-            _sync_directory(new.parent)
-            _sync_directory(old.parent)
+            sync_directory(new.parent)
+            sync_directory(old.parent)
 
     def read_pieces(self, path: str) -> Pieces:
         """The content of a file in pieces. Blocks. Raises StoreError."""
@@ -228,15 +227,8 @@ class RealDisk:
         return self._base / relative
 
     def _open_beside(self, beside: Path) -> FileIO:
-        self._make_directory(beside.parent)
+        make_directory(beside.parent)
         return FileIO(beside, "wb")
-
-    def _make_directory(self, directory: Path) -> None:
-        """Create the directory and its parents, each durable in the directory above it."""
-        missing = [place for place in (directory, *directory.parents) if not place.exists()]
-        for place in reversed(missing):
-            place.mkdir(exist_ok=True)
-            _sync_directory(place.parent)
 
 
 def _allocate(file: BinaryIO, size_bytes: int) -> None:
@@ -251,7 +243,7 @@ def _allocate(file: BinaryIO, size_bytes: int) -> None:
 
 def _install(beside: Path, place: Path) -> None:
     beside.replace(place)
-    _sync_directory(place.parent)
+    sync_directory(place.parent)
 
 
 def _write_durably(place: Path, content: bytes) -> None:
@@ -263,14 +255,6 @@ def _write_durably(place: Path, content: bytes) -> None:
 def _sync_file(file: BinaryIO | FileIO) -> None:
     file.flush()
     os.fsync(file.fileno())
-
-
-def _sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

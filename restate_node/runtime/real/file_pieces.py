@@ -1,4 +1,4 @@
-"""How pieces of large files are written: whole, in calls of at most `WRITE_BYTES_MAX`.
+"""How files are written: directories durably, and pieces in calls of at most `WRITE_BYTES_MAX`.
 
 For a call of 2 MiB a file system with large folios (ext4 since Linux 6.16, xfs) takes 2 MiB of
 memory in one block, and blocks of that size are what the kernel of a virtual machine gives back to
@@ -17,11 +17,10 @@ Used by both ends of a transfer, `disk` and `objects.file`.
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Final
 
 from restate_node.runtime.ports import Piece
-
-__all__ = ["WRITE_BYTES_MAX", "write_piece"]
 
 WRITE_BYTES_MAX: Final = 256 * 1024
 
@@ -31,3 +30,20 @@ def write_piece(descriptor: int, piece: Piece) -> None:
     remaining = memoryview(piece)
     while remaining:
         remaining = remaining[os.write(descriptor, remaining[:WRITE_BYTES_MAX]) :]
+
+
+def make_directory(directory: Path) -> None:
+    """Create the directory and its parents, each durable in the directory above it."""
+    missing = [place for place in (directory, *directory.parents) if not place.exists()]
+    for place in reversed(missing):
+        place.mkdir(exist_ok=True)
+        sync_directory(place.parent)
+
+
+def sync_directory(directory: Path) -> None:
+    """Make the names in a directory durable."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -30,8 +30,6 @@ from collections.abc import Callable
 
 from restate_node.runtime.ports import StoreError
 
-__all__ = ["GroupCommit"]
-
 Waiters = list[asyncio.Future[None]]
 
 

@@ -10,8 +10,6 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-__all__ = ["open_files_max", "raise_open_files"]
-
 ENOUGH: Final = 1024 * 1024
 """Where the system sets no limit."""
 

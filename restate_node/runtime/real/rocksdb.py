@@ -76,8 +76,6 @@ from restate_node.runtime.real.rocksdb_options import (
 )
 from restate_node.runtime.real.synced_mark import SyncedMark
 
-__all__ = ["RocksStore", "store_error"]
-
 logger = structlog.get_logger(__name__)
 
 DEFAULT_COLUMN = "default"

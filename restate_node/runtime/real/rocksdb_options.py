@@ -33,8 +33,6 @@ from rocksdict import (
 
 from restate_node.runtime.ports import StoreOptions
 
-__all__ = ["LogReplay", "StoreMemory", "rocksdb_options", "write_options"]
-
 ARENA_BLOCK_BYTES_MAX = 256 * 1024
 ARENA_BLOCKS_PER_BUFFER = 64
 WRITE_BUFFERS_MAX = 4

@@ -30,8 +30,6 @@ from typing import Final
 import structlog
 from rocksdict import Rdict, WriteOptions
 
-__all__ = ["SyncedMark"]
-
 logger = structlog.get_logger(__name__)
 
 FILE: Final = "SYNCED"

@@ -315,7 +315,7 @@ class SimLoop(NoMachine):
         """Run until a future or coroutine is done. Raises SimulationFailed for unhandled errors."""
         self._check_open()
         task: asyncio.Future[Any] = asyncio.ensure_future(future, loop=self)
-        task.add_done_callback(self._main_done)
+        task.add_done_callback(lambda _: self.stop())
         self.run_forever()
         return task.result()
 
@@ -401,10 +401,6 @@ class SimLoop(NoMachine):
         more = f" and {len(tasks) - len(named)} more" if len(tasks) > len(named) else ""
         waiting = "; ".join(named) or "none"
         return f"at {self._now:.6f}s: {what}; pending tasks: {waiting}{more}"
-
-    def _main_done(self, future: asyncio.Future[Any]) -> None:
-        del future
-        self.stop()
 
     def stop(self) -> None:
         self._stopping = True
@@ -532,7 +528,7 @@ def _dispose(task: SimTask) -> None:
 def _unheard() -> Generator[None]:
     """Silences warnings, log lines and complaints of finalizers."""
     hook = sys.unraisablehook
-    sys.unraisablehook = _ignore_unraisable
+    sys.unraisablehook = lambda _: None
     level = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
@@ -542,10 +538,6 @@ def _unheard() -> Generator[None]:
     finally:
         sys.unraisablehook = hook
         logging.disable(level)
-
-
-def _ignore_unraisable(unraisable: object) -> None:
-    del unraisable
 
 
 # ---------------------------------------------------------------- a whole run

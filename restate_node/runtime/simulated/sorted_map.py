@@ -32,15 +32,9 @@ class SortedMap:
         """Returns the former value."""
         former = self._values.get(key)
         if former is None:
-            self._insert(key)
+            insort(self._keys, key)
         self._values[key] = value
         return former
-
-    def _insert(self, key: bytes) -> None:
-        if not self._keys or key > self._keys[-1]:
-            self._keys.append(key)
-        else:
-            insort(self._keys, key)
 
     def delete(self, key: bytes) -> bytes | None:
         """Returns the former value."""

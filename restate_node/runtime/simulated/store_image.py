@@ -107,26 +107,23 @@ class StoreImage:
         """Make a batch visible."""
         undo: list[Former] = []
         for change in changes:
-            undo.extend(self._apply(change))
+            match change:
+                case Put(family, key, value):
+                    undo.append(self._set(family, key, value))
+                case Delete(family, key):
+                    undo.append(self._set(family, key, None))
+                case DeleteRange(family, start, end):
+                    for key, value in self.families[family].delete_range(start, end):
+                        self._resize(key, value, None)
+                        undo.append((family, key, value))
         self.pending.append(undo)
         self.written += 1
 
-    def _apply(self, change: Change) -> list[Former]:
-        rows = self.families[change.family]
-        match change:
-            case Put(family, key, value):
-                former = rows.put(key, value)
-                self._resize(key, former, value)
-                return [(family, key, former)]
-            case Delete(family, key):
-                former = rows.delete(key)
-                self._resize(key, former, None)
-                return [(family, key, former)]
-            case DeleteRange(family, start, end):
-                gone = rows.delete_range(start, end)
-                for key, value in gone:
-                    self._resize(key, value, None)
-                return [(family, key, value) for key, value in gone]
+    def _set(self, family: str, key: bytes, value: bytes | None) -> Former:
+        rows = self.families[family]
+        former = rows.delete(key) if value is None else rows.put(key, value)
+        self._resize(key, former, value)
+        return family, key, former
 
     def _resize(self, key: bytes, former: bytes | None, value: bytes | None) -> None:
         self.size_bytes -= 0 if former is None else len(key) + len(former)
@@ -157,8 +154,4 @@ class StoreImage:
 
     def _undo(self, batch: list[Former]) -> None:
         for family, key, former in reversed(batch):
-            self._restore(self.families[family], key, former)
-
-    def _restore(self, rows: SortedMap, key: bytes, former: bytes | None) -> None:
-        present = rows.delete(key) if former is None else rows.put(key, former)
-        self._resize(key, present, former)
+            self._set(family, key, former)

@@ -6,7 +6,6 @@ restatectl http://node:5122 ─▶ Front ────────────▲
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,7 +41,7 @@ class ControlPlaneOptions:
         self.of_server().validate()
 
     def of_server(self) -> HypercornOptions:
-        """What concerns connections."""
+        """The limits of connections."""
         return HypercornOptions(
             connections_max=self.connections_max,
             concurrent_calls_max=self.concurrent_calls_max,
@@ -51,10 +50,8 @@ class ControlPlaneOptions:
         )
 
 
-class ControlPlane:
-    """Serves handlers and pages until it is cancelled: on a unix socket, and to those who are
-    handed over by the node's port.
-    """
+class ControlPlane(UnixHttpServer):
+    """Serves handlers and pages on a unix socket, and on connections from the node's port."""
 
     def __init__(
         self,
@@ -76,23 +73,4 @@ class ControlPlane:
             body_timeout_ms=options.body_timeout_ms,
             is_admitted=is_admitted,
         )
-        self._server = UnixHttpServer(
-            "control plane", application, socket_path, options.of_server()
-        )
-
-    @property
-    def started(self) -> asyncio.Event:
-        """Set once the socket accepts connections."""
-        return self._server.started
-
-    def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
-        """Serve an open connection from which `head` has been read."""
-        return self._server.accept(transport, head)
-
-    @property
-    def connection_count(self) -> int:
-        return self._server.connection_count
-
-    async def run(self) -> None:
-        """Serve until cancelled; raises AddressUnusable if the socket cannot be bound."""
-        await self._server.run()
+        super().__init__("control plane", application, socket_path, options.of_server())

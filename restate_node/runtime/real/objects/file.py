@@ -52,13 +52,12 @@ from restate_node.runtime.ports import (
     Unconditional,
     Write,
 )
-from restate_node.runtime.real.file_pieces import write_piece
+from restate_node.runtime.real.file_pieces import make_directory, sync_directory, write_piece
 from restate_node.runtime.real.threads import finish_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-__all__ = ["FileObjects"]
 
 LOCK_FILE: Final = ".lock"
 UPLOADS: Final = ".uploads"
@@ -312,9 +311,9 @@ class FileObjects:
         """Compare, then rename. The caller holds the lock."""
         self._check_inside(place)
         self._check_condition(place, condition)
-        self._make_directory(place.parent)
+        make_directory(place.parent)
         beside.replace(place)
-        _sync_directory(place.parent)
+        sync_directory(place.parent)
 
     def _check_condition(self, place: Path, condition: PutCondition) -> None:
         match condition:
@@ -328,17 +327,11 @@ class FileObjects:
             case Unconditional():
                 pass
 
-    def _make_directory(self, directory: Path) -> None:
-        missing = [place for place in (directory, *directory.parents) if not place.exists()]
-        for place in reversed(missing):
-            place.mkdir()
-            _sync_directory(place.parent)
-
     def _remove(self, place: Path) -> None:
         self._check_inside(place.parent)
         with suppress(FileNotFoundError, NotADirectoryError):
             place.unlink()
-            _sync_directory(place.parent)
+            sync_directory(place.parent)
         for parent in place.relative_to(self._root).parents[:-1]:
             try:
                 (self._root / parent).rmdir()
@@ -370,14 +363,6 @@ class FileObjects:
 
 def _etag(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()
-
-
-def _sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

@@ -55,8 +55,6 @@ from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.types.options import SnapshotOptions
 
-__all__ = ["S3Objects"]
-
 logger = structlog.get_logger(__name__)
 
 PART_BYTES: Final = 5 * 1024 * 1024

@@ -10,13 +10,7 @@ from restate_node.runtime.ports import ObjectStore
 from restate_node.runtime.real.objects.file import FileObjects
 from restate_node.runtime.real.objects.s3 import S3Objects
 from restate_node.types.options import SnapshotOptions
-from restate_node.types.snapshots import (
-    BucketDestination,
-    DirectoryDestination,
-    parse_destination,
-)
-
-__all__ = ["open_objects"]
+from restate_node.types.snapshots import BucketDestination, DirectoryDestination, parse_destination
 
 
 def open_objects(options: SnapshotOptions, rng: Random) -> tuple[ObjectStore, str] | None:
