@@ -161,10 +161,7 @@ class Bifrost:
             segment = self._chain(log).tail
             if isinstance(segment, SealMarker):
                 return FoundTail(segment.index, LogTail(TailState.SEALED, segment.base_lsn))
-            try:
-                tail = await self.loglet_of(segment).find_tail()
-            except LogletUnavailable as error:
-                raise LogUnavailable(str(error)) from None
+            tail = await self.loglet_of(segment).find_tail()
             if tail.is_sealed:  # the chain may already have a next segment
                 await self._keeper.refresh()
             if self._chain(log).tail == segment:
@@ -181,11 +178,8 @@ class Bifrost:
         chain = self._chain(log)
         tail = (await self.find_tail(log)).tail.lsn
         point = min(trim_point, Lsn(tail - 1))
-        try:
-            for segment in chain.segments:
-                await self._trim_segment(chain, segment, point)
-        except LogletUnavailable as error:
-            raise LogUnavailable(str(error)) from None
+        for segment in chain.segments:
+            await self._trim_segment(chain, segment, point)
         await self._keeper.edit(TrimLog(log, point))
         return point
 
@@ -195,10 +189,7 @@ class Bifrost:
         for segment in self._chain(log).segments:
             if isinstance(segment, SealMarker):
                 break
-            try:
-                offset = await self.loglet_of(segment).trim_point()
-            except LogletUnavailable as error:
-                raise LogUnavailable(str(error)) from None
+            offset = await self.loglet_of(segment).trim_point()
             if offset == 0:
                 break
             point = to_lsn(segment.base_lsn, offset)
@@ -290,12 +281,7 @@ class Bifrost:
             raise CannotReconfigure(
                 f"segment {expected} is not the last segment of log {log}: that is {tail.index}"
             )
-        base = await self._sealed_tail(tail)
-        now = self._clock.unix_ms()
-        outcome = await self._keeper.edit(SealLog(log, tail.index, base, now, context))
-        if isinstance(outcome, Edited | Unchanged):
-            return base
-        raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
+        return await self._add_marker(log, tail.index, await self._sealed_tail(tail), context)
 
     async def force_seal(self, log: LogId, tail: Lsn, context: Mapping[str, str]) -> Lsn:
         """End the log at an LSN that no quorum has confirmed. All records at and above it are lost.
@@ -315,11 +301,7 @@ class Bifrost:
                 await self.loglet_of(segment).seal()
         except (LogletUnavailable, TimeoutError) as error:
             logger.warning("forced seal without log servers", log=log, reason=str(error))
-        now = self._clock.unix_ms()
-        outcome = await self._keeper.edit(SealLog(log, segment.index, tail, now, context))
-        if isinstance(outcome, Edited | Unchanged):
-            return tail
-        raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
+        return await self._add_marker(log, segment.index, tail, context)
 
     def loglet_of(self, segment: ReplicatedSegment | InMemorySegment) -> Loglet:
         """The loglet that stores a segment."""
@@ -347,6 +329,14 @@ class Bifrost:
             logger.info("sequencer takeover failed", log=log, reason=str(error))
             return tail
 
+    async def _add_marker(
+        self, log: LogId, segment: SegmentIndex, tail: Lsn, context: Mapping[str, str]
+    ) -> Lsn:
+        marker = SealLog(log, segment, tail, self._clock.unix_ms(), context)
+        if isinstance(await self._keeper.edit(marker), Edited | Unchanged):
+            return tail
+        raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
+
     async def _close_for_reader(self, log: LogId, segment: SegmentIndex) -> None:
         """Seal the log, so that its readers can continue. Raises LogletUnavailable."""
         try:
@@ -367,10 +357,7 @@ class Bifrost:
         """Seal the segment's loglet and return where the log ends. Raises LogUnavailable."""
         if isinstance(segment, SealMarker):
             return segment.base_lsn
-        try:
-            tail = await self.loglet_of(segment).seal()
-        except LogletUnavailable as error:
-            raise LogUnavailable(str(error)) from None
+        tail = await self.loglet_of(segment).seal()
         return to_lsn(segment.base_lsn, tail.offset)
 
     def _params(self, log: LogId, chain: Chain | None, request: SegmentRequest) -> SegmentParams:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
+from restate_node.bifrost.errors import LogUnavailable
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogletId
 from restate_node.types.log_messages import AppendStatus, Records
@@ -28,7 +29,7 @@ class AppendResult(NamedTuple):
 OnAppended = Callable[[AppendResult], None]
 
 
-class LogletUnavailable(Exception):
+class LogletUnavailable(LogUnavailable):
     """Too few of the loglet's nodes answer, so the outcome is open. Retry after a pause."""
 
 

@@ -135,7 +135,7 @@ class LogReader:
                     case AwaitTail():
                         await self._await_tail(cursor, step)
                     case AwaitChain():
-                        await self._chain_changed(self._metadata.logs.revision)
+                        await self._metadata.logs.changed(self._metadata.logs.revision)
                     case Finished():
                         raise AssertionError("an endless reader finished")
                     case _:
@@ -151,7 +151,7 @@ class LogReader:
             if self._chain is not None:
                 self._cursor = ReadCursor(self._chain, self._start)
             else:
-                await self._chain_changed(revision)
+                await self._metadata.logs.changed(revision)
         return self._cursor
 
     def _follow_chain(self, cursor: ReadCursor) -> None:
@@ -175,7 +175,9 @@ class LogReader:
             # Every batch of the log wakes this, so it creates no task.
             await first_change((loglet.known_tail, tail_revision), (self._metadata.logs, revision))
         else:
-            await _first_of(loglet.wait_for_tail(step.offset), self._chain_changed(revision))
+            await _first_of(
+                loglet.wait_for_tail(step.offset), self._metadata.logs.changed(revision)
+            )
         cursor.tail_moved(step.segment, loglet.known_tail.value.offset)
 
     async def _await_end(self, segment: Segment) -> None:
@@ -190,9 +192,6 @@ class LogReader:
         except TimeoutError:
             await self._close(self._log, segment.index)
 
-    async def _chain_changed(self, revision: int) -> None:
-        await self._metadata.logs.changed(revision)
-
     async def _pause(self, reason: str) -> None:
         self._failures += 1
         if self._failures % COMPLAIN_AFTER_FAILURES == 0:
@@ -202,7 +201,7 @@ class LogReader:
         await asyncio.sleep(RETRY_PAUSE_S * self._rng.uniform(0.7, 1.3))
 
 
-async def _first_of(*waits: Coroutine[Any, Any, None]) -> None:
+async def _first_of(*waits: Coroutine[Any, Any, object]) -> None:
     """Return or raise the result of the coroutine that ends first. Cancels the others, also when
     cancelled.
     """
@@ -218,7 +217,7 @@ async def _first_of(*waits: Coroutine[Any, Any, None]) -> None:
             task.result()
 
 
-def _heard(task: asyncio.Task[None]) -> None:
+def _heard(task: asyncio.Task[object]) -> None:
     """Read the exception of an abandoned task. Otherwise asyncio would report it as never
     retrieved.
     """

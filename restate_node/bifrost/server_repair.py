@@ -124,15 +124,12 @@ class ServerRepair:
     async def _run(self) -> None:
         _check(await self._server.refresh())
         node = self._metadata.nodes.value.find(self._me)
-        if node is not None:
-            self.progress.before = node.storage_state
         if node is None:
             raise RepairRefused(
                 f"{self._me} is no longer a member of the cluster: restart the node"
             )
-        reason = unrepairable(node)
-        if reason is not None:
-            raise RepairRefused(reason)
+        self.progress.before = node.storage_state
+        _check(unrepairable(node))
         if self.progress.dry_run:
             await self._try(await self._bifrost.chains())
         elif node.storage_state is not StorageState.READ_WRITE:

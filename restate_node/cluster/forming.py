@@ -33,6 +33,7 @@ from restate_node.protocol.forming import (
     decide,
 )
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_configuration import ClusterConfiguration
 from restate_node.types.fabric import Peer, RpcCode, RpcFailure
@@ -122,13 +123,8 @@ class Forming:
         """Wait between two rounds. News about other nodes end the pause early."""
         seconds = BACKOFF.pause_s(self._pauses, self._rng)
         self._pauses += 1
-        try:
-            async with asyncio.timeout(seconds):
-                await self._news.wait()
-        except TimeoutError:
-            return
-        finally:
-            self._news.clear()
+        await wait_at_most(seconds, self._news.wait())
+        self._news.clear()
 
     async def found(self, wanted: ClusterConfiguration) -> bool:
         """Found the cluster by an operator's order. Returns False if it already exists. Raises

@@ -74,8 +74,6 @@ class MetadataCache:
         self.schema: Watch[Schema] = Watch(Schema(INVALID_VERSION))
         self.newer: Watch[dict[MetadataKind, Newer]] = Watch({})
         """Newer versions that other nodes have announced."""
-        self._me: GenerationalNodeId | None = None
-        self._fingerprint = 0
         self._identity = Identity(cluster_name, 0, None)
         self._versions = MetadataVersions()
         self._blobs: dict[MetadataKind, tuple[Version, bytes]] = {}
@@ -85,29 +83,27 @@ class MetadataCache:
     @property
     def me(self) -> GenerationalNodeId | None:
         """This node and its generation. None before it has joined."""
-        return self._me
+        return self._identity.node
 
     @property
     def fingerprint(self) -> int:
         """The cluster's fingerprint. 0 while it is unknown."""
-        return self._fingerprint
+        return self._identity.fingerprint
 
     def joined_as(self, me: GenerationalNodeId) -> None:
         """Set the id and generation of this process."""
-        self._me = me
-        self._identity = Identity(self.cluster_name, self._fingerprint, me)
+        self._identity = Identity(self.cluster_name, self.fingerprint, me)
 
     def bind_fingerprint(self, fingerprint: int) -> None:
         """Bind this node permanently to a cluster. Raises ForeignCluster if it belongs to another
         one.
         """
-        if self._fingerprint and fingerprint != self._fingerprint:
+        if self.fingerprint and fingerprint != self.fingerprint:
             raise ForeignCluster(
                 f"cluster fingerprint mismatch: '{self.cluster_name}' is a different cluster of "
                 "the same name; check metadata-client.addresses and the data directory"
             )
-        self._fingerprint = fingerprint
-        self._identity = Identity(self.cluster_name, fingerprint, self._me)
+        self._identity = Identity(self.cluster_name, fingerprint, self.me)
 
     # ------------------------------------------------------------ objects
 

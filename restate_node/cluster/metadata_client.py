@@ -51,9 +51,9 @@ from restate_node.types.metadata_kv import (
     Provisioned,
     Put,
     Rejected,
-    RequestId,
     Unconditional,
     VersionedValue,
+    request_ids,
 )
 from restate_node.types.metadata_messages import (
     Executed,
@@ -110,8 +110,7 @@ class MetadataClient:
         self._retry = options.backoff_policy
         self._clock = clock
         self._rng = rng
-        self._client_id = client_id
-        self._sequence = 0
+        self._request_ids = request_ids(client_id)
 
     def learn(self, servers: tuple[str, ...]) -> None:
         """Add addresses of metadata servers."""
@@ -146,7 +145,7 @@ class MetadataClient:
         timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> None:
         """Write a value. Raises PreconditionNotMet, MetadataRejected, MetadataUnavailable."""
-        await self._execute(Put(self._next_request(), key, value, precondition), timeout_s)
+        await self._execute(Put(next(self._request_ids), key, value, precondition), timeout_s)
 
     async def delete(
         self,
@@ -157,7 +156,7 @@ class MetadataClient:
     ) -> None:
         """Remove a key. Succeeds also if it does not exist. Raises the same exceptions as `put`."""
         condition = precondition or Unconditional()
-        await self._execute(Delete(self._next_request(), key, condition), timeout_s)
+        await self._execute(Delete(next(self._request_ids), key, condition), timeout_s)
 
     async def update(
         self, key: str, edit: Edit, *, timeout_s: float = UPDATE_TIMEOUT_S
@@ -206,10 +205,6 @@ class MetadataClient:
                 raise MetadataRejected(message, answered.address)
             case Provisioned():
                 raise AssertionError("a write was answered like a provisioning")
-
-    def _next_request(self) -> RequestId:
-        self._sequence += 1
-        return RequestId(self._client_id, self._sequence)
 
     def _share(self, deadline: float) -> float:
         """Timeout for one request of an update."""

@@ -20,6 +20,7 @@ import structlog
 from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache, Newer
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.fabric import Peer, RpcFailure
 from restate_node.types.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.wire.storage_codec import CodecError
@@ -72,19 +73,13 @@ class MetadataSync:
             if wanted and not any(progress):
                 await asyncio.sleep(PAUSE_AFTER_FAILURE_S)
             elif not self._wanted():
-                await self._wait(revision, next_round - loop.time())
+                seconds = max(0.0, next_round - loop.time())
+                await wait_at_most(seconds, self._cache.newer.changed(revision))
 
     async def refresh(self) -> None:
         """Read all objects from the store. Failures are logged, and the next round retries."""
         for kind in MetadataKind:
             await self._fetch_from_store(kind)
-
-    async def _wait(self, revision: int, seconds: float) -> None:
-        try:
-            async with asyncio.timeout(max(0.0, seconds)):
-                await self._cache.newer.changed(revision)
-        except TimeoutError:
-            return
 
     def _wanted(self) -> dict[MetadataKind, Newer]:
         newer = self._cache.newer.value

@@ -6,7 +6,6 @@ are dropped. Every node yields exactly one answer or failure, so the stream alwa
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Iterable
 from typing import Generic, TypeVar
@@ -14,6 +13,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from restate_node.fabric.fabric import Fabric, ReplyType
+from restate_node.runtime.waiters import Waiters
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
 
@@ -43,7 +43,7 @@ class Answers(Generic[Asked, ReplyType]):
         self._reply_type = reply_type
         self._arrived: deque[tuple[Asked, ReplyType | RpcFailure]] = deque()
         self._outstanding = 0
-        self._waiter: asyncio.Future[None] | None = None
+        self._waiters = Waiters()
 
     def expect(
         self, fabric: Fabric, node: Asked, request: msgspec.Struct, timeout_s: float
@@ -60,8 +60,7 @@ class Answers(Generic[Asked, ReplyType]):
         while not self._arrived:
             if self._outstanding == 0:
                 raise StopAsyncIteration
-            self._waiter = asyncio.get_running_loop().create_future()
-            await self._waiter
+            await self._waiters.wait()
         return self._arrived.popleft()
 
     def _add(self, node: Asked, reply: msgspec.Struct | RpcFailure) -> None:
@@ -71,5 +70,4 @@ class Answers(Generic[Asked, ReplyType]):
         else:
             text = f"answered with {type(reply).__name__}"
             self._arrived.append((node, RpcFailure(RpcCode.MALFORMED, text)))
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+        self._waiters.wake()

@@ -13,6 +13,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -27,21 +29,13 @@ LOCAL_CALLS_MAX: Final = 65_536
 ADDRESS: Final = "myself"
 
 
+@dataclass(slots=True, eq=False)
 class _LocalCall:
     """A call. It ends exactly once."""
 
-    __slots__ = ("_loopback", "deadline", "on_reply", "request")
-
-    def __init__(
-        self, loopback: Loopback, request: msgspec.Struct, on_reply: OnReply, deadline: float
-    ) -> None:
-        self._loopback = loopback
-        self.request = request
-        self.on_reply = on_reply
-        self.deadline = deadline
-
-    def reply(self, result: msgspec.Struct | RpcFailure | None) -> None:
-        self._loopback.answered(self, result)
+    request: msgspec.Struct
+    on_reply: OnReply
+    deadline: float
 
 
 class Loopback:
@@ -62,15 +56,16 @@ class Loopback:
         if len(self._pending) >= LOCAL_CALLS_MAX:
             self.fail(on_reply, RpcFailure(RpcCode.OVERLOADED, "too many calls to this node"))
             return
-        call = _LocalCall(self, request, on_reply, deadline)
+        call = _LocalCall(request, on_reply, deadline)
         self._pending[call] = None
-        self._enqueue(lambda: self._router.dispatch(Peer(me, ADDRESS), request, call.reply))
+        reply = partial(self.answered, call)
+        self._enqueue(lambda: self._router.dispatch(Peer(me, ADDRESS), request, reply))
         if self._sweep is None:
             self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
 
     def notify(self, me: GenerationalNodeId, message: msgspec.Struct) -> None:
         """Deliver a one-way message, in order with the calls."""
-        self._enqueue(lambda: self._router.dispatch(Peer(me, ADDRESS), message, _nowhere))
+        self._enqueue(lambda: self._router.dispatch(Peer(me, ADDRESS), message, lambda _: None))
 
     def fail(self, on_reply: OnReply, failure: RpcFailure) -> None:
         """Fail a call without delivering its request."""
@@ -113,7 +108,3 @@ class Loopback:
             self.answered(call, RpcFailure(RpcCode.TIMEOUT, text))
         if self._pending and self._sweep is None:
             self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
-
-
-def _nowhere(_: msgspec.Struct | RpcFailure | None) -> None:
-    """A one-way message has no answer."""

@@ -21,16 +21,7 @@ from restate_node.protocol.secret_proofs import WRONG, Connecting
 from restate_node.runtime.ports import FrameConnection, FrameLimits, Transport, Unreachable
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.fabric import (
-    Hello,
-    Peer,
-    Proof,
-    Refused,
-    RpcCode,
-    RpcFailure,
-    Swimlane,
-    Welcome,
-)
+from restate_node.types.fabric import Peer, Proof, Refused, RpcCode, RpcFailure, Swimlane, Welcome
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.metadata import MetadataVersions
 from restate_node.wire import rpc_catalog
@@ -144,7 +135,7 @@ class OutgoingConnection:
         """Close the connection. Pending calls fail."""
         if self._connection is not None:
             self._connection.close(reason)
-        self._lost(reason)
+        self.connection_lost(reason)
 
     def frames_received(self, frames: Sequence[bytes]) -> None:
         try:
@@ -157,9 +148,6 @@ class OutgoingConnection:
                     self._answered(frame)
         except MalformedFrame as error:
             self.close(f"malformed frame: {error}")
-
-    def connection_lost(self, reason: str) -> None:
-        self._lost(reason)
 
     def _refusal(self, frame_bytes: int) -> RpcFailure | None:
         """The failure for a frame that cannot be sent. The peer has executed nothing."""
@@ -185,9 +173,11 @@ class OutgoingConnection:
         message = decode_handshake(frame)
         assert self._connection is not None and self._proofs is not None
         if isinstance(message, Proof):
-            reason = self._prove(self._connection, self._proofs.answer(message))
-            if reason is None:
+            if (answers := self._proofs.answer(message)) is not None:
+                for answer in answers:
+                    self._connection.send(encode_handshake(answer))
                 return
+            reason = WRONG
         elif isinstance(message, Welcome):
             identity, known = self._directory.identity(), self._directory.generation_of
             reason = self._proofs.objection() or objection(identity, message, self._expected, known)
@@ -199,14 +189,6 @@ class OutgoingConnection:
         else:
             reason = "unexpected Hello from the peer"
         self._welcomed.set_exception(RpcFailure(RpcCode.REFUSED, reason))
-
-    def _prove(self, connection: FrameConnection, answer: tuple[Proof, Hello] | None) -> str | None:
-        """The reason to close the connection instead of using it."""
-        if answer is None:
-            return WRONG
-        for message in answer:
-            connection.send(encode_handshake(message))
-        return None
 
     def _answered(self, raw: bytes) -> None:
         frame = decode_frame(raw)
@@ -233,7 +215,7 @@ class OutgoingConnection:
         if self._pending and self._sweep is None:
             self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
 
-    def _lost(self, reason: str) -> None:
+    def connection_lost(self, reason: str) -> None:
         if self._closed_because is not None:
             return
         self._closed_because = reason

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -73,7 +74,7 @@ class LinkPool:
         self._secret = secret
         self._opening_timeout_s = opening_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._links: dict[tuple[Destination, Swimlane], _Link] = {}
+        self._links = defaultdict[tuple[Destination, Swimlane], _Link](_Link)
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
 
@@ -92,7 +93,7 @@ class LinkPool:
         if self._closed:
             self._fail(on_reply, RpcFailure(RpcCode.UNREACHABLE, "the node is stopping"))
             return
-        link = self._link(destination, lane)
+        link = self._links[destination, lane]
         if link.connection is not None and link.connection.is_open:
             self._send(link.connection, _WaitingCall(request, on_reply, deadline, generation))
         elif link.connecting and len(link.waiting) >= WAITING_CALLS_MAX:
@@ -112,7 +113,7 @@ class LinkPool:
         """Send a one-way message. If the link is not open, drop the message and open the link."""
         if self._closed:
             return
-        link = self._link(destination, lane)
+        link = self._links[destination, lane]
         if link.connection is not None and link.connection.is_open:
             link.connection.notify(message)
         elif self._loop.time() >= link.blocked_until:
@@ -144,12 +145,6 @@ class LinkPool:
             if link.connection is not None:
                 link.connection.close(reason)
         self._links.clear()
-
-    def _link(self, destination: Destination, lane: Swimlane) -> _Link:
-        link = self._links.get((destination, lane))
-        if link is None:
-            link = self._links[(destination, lane)] = _Link()
-        return link
 
     def _connect(self, destination: Destination, lane: Swimlane, link: _Link) -> None:
         if link.connecting:
@@ -198,22 +193,19 @@ class LinkPool:
         self, destination: Destination, lane: Swimlane
     ) -> OutgoingConnection | RpcFailure:
         """Return a failure instead of raising it. Cancellation closes the connection."""
-        try:
-            return await self._dial(destination, lane)
-        except RpcFailure as failure:
-            return failure
-
-    async def _dial(self, destination: Destination, lane: Swimlane) -> OutgoingConnection:
         if isinstance(destination, str):
             address, expected = destination, None
         else:
             address, expected = self._directory.address_of(destination), destination
             if address is None:
-                raise RpcFailure(RpcCode.UNKNOWN_NODE, f"N{destination} is not a member")
+                return RpcFailure(RpcCode.UNKNOWN_NODE, f"N{destination} is not a member")
         connection = OutgoingConnection(
             self._directory, expected, self._encoding, self._secret, self._rng
         )
-        await connection.open(self._transport, address, lane, self._opening_timeout_s)
+        try:
+            await connection.open(self._transport, address, lane, self._opening_timeout_s)
+        except RpcFailure as failure:
+            return failure
         return connection
 
     def _back_off(self, link: _Link, failure: RpcFailure) -> None:

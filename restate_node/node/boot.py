@@ -20,9 +20,9 @@ import structlog
 
 from restate_node.cluster.forming import Forming
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import (
+from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata_errors import (
     AllRefused,
-    MetadataClient,
     MetadataUnavailable,
     NotProvisioned,
     PreconditionNotMet,

@@ -26,12 +26,12 @@ from restate_node.node.boot import default_configuration
 from restate_node.protocol.log.nodesets import NODESET_SIZE_MAX
 from restate_node.roles.admin.configuration_message import (
     configuration_message,
-    read_provider_kind,
+    read_choice,
     read_replication,
 )
 from restate_node.runtime.ports import Clock, StoreError
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import GrpcError, StatusCode, invalid_argument
 from restate_node.types.logs import ProviderConfiguration, ProviderKind
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState, Role
@@ -240,7 +240,7 @@ class NodeCtl:
         try:
             kind = MetadataKind(request.kind)
         except ValueError:
-            raise _invalid("unknown metadata kind") from None
+            raise invalid_argument("unknown metadata kind") from None
         return messages.GetMetadataResponse(encoded=self._metadata.blob(kind))
 
     async def cluster_health(self, request: Empty) -> messages.ClusterHealthResponse:
@@ -284,9 +284,11 @@ class NodeCtl:
         Cancellation-safe: what runs goes on to its end.
         """
         if request.options.bottommost_level_compaction not in _BOTTOMMOST_SUPPORTED:
-            raise _invalid("bottommost levels are compacted as RocksDB chooses: leave that out")
+            raise invalid_argument(
+                "bottommost levels are compacted as RocksDB chooses: leave that out"
+            )
         if request.options.recalculate_level:
-            raise _invalid("levels are not recalculated: leave that out")
+            raise invalid_argument("levels are not recalculated: leave that out")
         if self._compacting.locked():
             text = "a compaction is under way on this node; try again when it has ended"
             raise GrpcError(StatusCode.RESOURCE_EXHAUSTED, text)
@@ -314,7 +316,7 @@ class NodeCtl:
     def _wanted(self, request: messages.ProvisionClusterRequest) -> ClusterConfiguration:
         """What was asked for, over the defaults of this node; raises INVALID_ARGUMENT."""
         if request.disabled_features:
-            raise _invalid(
+            raise invalid_argument(
                 "controlled-idempotent-sharding cannot be disabled: partition keys depend on it"
             )
         default = default_configuration(self._options)
@@ -322,7 +324,7 @@ class NodeCtl:
         if request.HasField("num_partitions"):
             count = request.num_partitions
         if not 1 <= count <= PARTITIONS_MAX:
-            raise _invalid(f"{count} partitions asked for; use 1 to {PARTITIONS_MAX}")
+            raise invalid_argument(f"{count} partitions asked for; use 1 to {PARTITIONS_MAX}")
         replication = default.partition_replication
         if request.HasField("partition_replication"):
             replication = read_replication(request.partition_replication)
@@ -364,15 +366,17 @@ def _wanted_provider(
 ) -> ProviderConfiguration:
     kind, replication, size = default.kind, default.replication, default.target_nodeset_size
     if request.HasField("log_provider"):
-        kind = read_provider_kind(request.log_provider)
+        kind = read_choice(ProviderKind, "log provider", request.log_provider)
     if kind is ProviderKind.LOCAL:
-        raise _invalid("log provider 'local' cannot be used for new clusters: use 'replicated'")
+        raise invalid_argument(
+            "log provider 'local' cannot be used for new clusters: use 'replicated'"
+        )
     if request.HasField("log_replication"):
         replication = read_replication(request.log_replication)
     if request.HasField("target_nodeset_size"):
         size = request.target_nodeset_size
     if size > NODESET_SIZE_MAX:
-        raise _invalid(f"a nodeset of {size} was asked for; use at most {NODESET_SIZE_MAX}")
+        raise invalid_argument(f"a nodeset of {size} was asked for; use at most {NODESET_SIZE_MAX}")
     return ProviderConfiguration(kind, replication, size)
 
 
@@ -386,7 +390,3 @@ def _address_message(address: NamedAddress) -> messages.NetAddress:
 
 def _address_json(address: NamedAddress) -> dict[str, Any]:
     return {"name": address.name, "address": address.address, "kind": address.kind.name.lower()}
-
-
-def _invalid(message: str) -> GrpcError:
-    return GrpcError(StatusCode.INVALID_ARGUMENT, message)

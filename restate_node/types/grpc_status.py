@@ -6,6 +6,8 @@ and the simulator catches the same exception that `restatectl` prints.
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
 from enum import IntEnum
 
 
@@ -45,3 +47,17 @@ class GrpcError(Exception):
 
     def __str__(self) -> str:
         return f"{self.code.name}: {self.message}"
+
+
+def invalid_argument(message: str) -> GrpcError:
+    """The error for a malformed request."""
+    return GrpcError(StatusCode.INVALID_ARGUMENT, message)
+
+
+@contextmanager
+def as_status(code: StatusCode, *errors: type[Exception], what: str = "") -> Generator[None]:
+    """Turn these exceptions into a GrpcError with their text, after `what` if that is given."""
+    try:
+        yield
+    except errors as error:
+        raise GrpcError(code, f"{what}: {error}" if what else str(error)) from None

@@ -7,6 +7,9 @@ gets the same answer as the first time.
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Iterator
+
 import msgspec
 
 from restate_node.types.ids import Version
@@ -49,6 +52,11 @@ class RequestId(msgspec.Struct, frozen=True, array_like=True):
 
     client: int
     sequence: int
+
+
+def request_ids(client: int) -> Iterator[RequestId]:
+    """The ids for the requests of one client process."""
+    return (RequestId(client, sequence) for sequence in itertools.count(1))
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True, tag="put"):

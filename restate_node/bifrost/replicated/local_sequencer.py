@@ -19,7 +19,7 @@ from typing import Final
 
 from restate_node.bifrost.loglet import AppendResult, OnAppended
 from restate_node.bifrost.replicated.group_store import GroupStore, SequencerContext
-from restate_node.protocol.log.sequencer import Placed, Sequencer, SequencerOptions, StoreGroup
+from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions, StoreGroup
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log_messages import AppendStatus, Release
@@ -103,20 +103,13 @@ class LocalSequencer:
         if released.appends:
             tail = LogletTail(TailState.OPEN, released.known_global_tail)
             self.known_tail.set(tail)
-            self._answer(released.appends)
-            self._schedule_release()
+            for on_appended, first_offset in released.appends:
+                on_appended(AppendResult(status, first_offset))
+            if self._release is None:
+                self._release = self._context.loop.call_later(RELEASE_AFTER_S, self._announce_tail)
         self._pump()
 
-    def _answer(self, appends: tuple[Placed[OnAppended], ...]) -> None:
-        ok = AppendStatus.OK
-        for on_appended, first_offset in appends:
-            on_appended(AppendResult(ok, first_offset))
-
     # ------------------------------------------------------------ announcing the global tail
-
-    def _schedule_release(self) -> None:
-        if self._release is None:
-            self._release = self._context.loop.call_later(RELEASE_AFTER_S, self._announce_tail)
 
     def _announce_tail(self) -> None:
         self._release = None

@@ -263,14 +263,9 @@ class ReplicatedLoglet:
     async def _read_remote(self, window: Span, bytes_max: int) -> Records:
         request = GetRecords(self.id, window.first, window.tail, bytes_max, beyond_global_tail=True)
         for node in self._nodes.reading_order(self._rng):
-            try:
-                answer = await self._fabric.call(
-                    node, request, Records, timeout_s=self._patience.timeout_s
-                )
-            except RpcFailure as failure:
-                self._patience.failed(failure)
+            answer = await self._patience.read(self._fabric, node, request)
+            if answer is None:
                 continue
-            self._patience.answered()
             if answer.trim_point >= window.first:
                 return answer
             runs = contiguous(answer.runs, window.first)

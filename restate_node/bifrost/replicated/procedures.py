@@ -22,13 +22,14 @@ import random
 from collections.abc import Sequence
 from typing import Final, assert_never
 
+import msgspec
 import structlog
 
 from restate_node.bifrost.loglet import LogletUnavailable
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
 from restate_node.bifrost.replicated.transfer_time import ReadPatience, transfer_s
-from restate_node.fabric.fabric import Fabric
-from restate_node.fabric.fanout import ask_each
+from restate_node.fabric.fabric import Fabric, ReplyType
+from restate_node.fabric.fanout import Answers, ask_each
 from restate_node.protocol.log.loglet_runs import span
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.repair import (
@@ -60,7 +61,6 @@ from restate_node.types.log_messages import (
     GetRecords,
     LogletHeader,
     LogletInfo,
-    Records,
     Seal,
     Status,
     Store,
@@ -129,11 +129,8 @@ class Procedures:
         request = Seal(self._loglet, self._nodes.params.sequencer)
         reason = "no answer"
         for _ in range(SEAL_ATTEMPTS_MAX):
-            members = self._nodes.members
-            tally = SealTally(self._nodes.checker, members)
-            async for node, answer in ask_each(
-                self._fabric, members, request, LogletHeader, timeout_s=ROUND_TIMEOUT_S
-            ):
+            tally = SealTally(self._nodes.checker, self._nodes.members)
+            async for node, answer in self._ask_all(request, LogletHeader):
                 if isinstance(answer, RpcFailure):
                     progress = tally.failed(node, str(answer.code.name.lower()))
                 else:
@@ -150,9 +147,7 @@ class Procedures:
         """
         trimmed: set[PlainNodeId] = set()
         request = TrimLoglet(self._loglet, trim_point, known_tail)
-        async for node, answer in ask_each(
-            self._fabric, self._nodes.members, request, Trimmed, timeout_s=ROUND_TIMEOUT_S
-        ):
+        async for node, answer in self._ask_all(request, Trimmed):
             if isinstance(answer, Trimmed) and answer.trim_point >= trim_point:
                 trimmed.add(node)
         checker = self._nodes.checker
@@ -164,19 +159,19 @@ class Procedures:
         """The highest trim point that an f-majority knows. Raises LogletUnavailable."""
         heard: set[PlainNodeId] = set()
         highest = LogletOffset(0)
-        async for node, answer in ask_each(
-            self._fabric,
-            self._nodes.members,
-            GetLogletInfo(self._loglet),
-            LogletInfo,
-            timeout_s=ROUND_TIMEOUT_S,
-        ):
+        async for node, answer in self._ask_all(GetLogletInfo(self._loglet), LogletInfo):
             if isinstance(answer, LogletInfo):
                 heard.add(node)
                 highest = max(highest, answer.trim_point)
             if self._nodes.checker.f_majority(heard).passed:
                 return highest
         raise LogletUnavailable(f"too few log servers of loglet {self._name} answered")
+
+    def _ask_all(
+        self, request: msgspec.Struct, reply: type[ReplyType]
+    ) -> Answers[PlainNodeId, ReplyType]:
+        members = self._nodes.members
+        return ask_each(self._fabric, members, request, reply, timeout_s=ROUND_TIMEOUT_S)
 
     # ------------------------------------------------------------ tail
 
@@ -187,13 +182,7 @@ class Procedures:
         decision = tally.decide()
         if isinstance(decision, Open):
             return decision
-        async for node, answer in ask_each(
-            self._fabric,
-            self._nodes.members,
-            GetLogletInfo(self._loglet),
-            LogletInfo,
-            timeout_s=ROUND_TIMEOUT_S,
-        ):
+        async for node, answer in self._ask_all(GetLogletInfo(self._loglet), LogletInfo):
             if isinstance(answer, LogletInfo):
                 decision = tally.add(node, answer)
             if isinstance(decision, Open | Sealed):
@@ -203,13 +192,7 @@ class Procedures:
     async def _wait_for(self, tail: LogletOffset) -> None:
         """Wait until a write quorum has reached the tail, at most for one round."""
         reached: set[PlainNodeId] = set()
-        async for node, answer in ask_each(
-            self._fabric,
-            self._nodes.members,
-            WaitForTail(self._loglet, tail),
-            LogletHeader,
-            timeout_s=ROUND_TIMEOUT_S,
-        ):
+        async for node, answer in self._ask_all(WaitForTail(self._loglet, tail), LogletHeader):
             if isinstance(answer, LogletHeader) and _has_reached(answer, tail):
                 reached.add(node)
             if self._nodes.checker.write_quorum(reached):
@@ -249,9 +232,7 @@ class Procedures:
     ) -> dict[PlainNodeId, list[DigestEntry]]:
         request = GetDigest(self._loglet, first, LogletOffset(tail - 1))
         digests: dict[PlainNodeId, list[DigestEntry]] = {}
-        async for node, answer in ask_each(
-            self._fabric, self._nodes.members, request, Digest, timeout_s=ROUND_TIMEOUT_S
-        ):
+        async for node, answer in self._ask_all(request, Digest):
             if isinstance(answer, Digest):
                 digests[node] = answer.entries
         return digests
@@ -270,16 +251,8 @@ class Procedures:
             self._loglet, position, step.tail, REPAIR_READ_BYTES, beyond_global_tail=True
         )
         for source in step.sources:
-            try:
-                answer = await self._fabric.call(
-                    source, request, Records, timeout_s=self._patience.timeout_s
-                )
-            except RpcFailure as failure:
-                self._patience.failed(failure)
-                continue
-            self._patience.answered()
-            runs = contiguous(answer.runs, position)
-            if runs:
+            answer = await self._patience.read(self._fabric, source, request)
+            if answer is not None and (runs := contiguous(answer.runs, position)):
                 return runs, span(runs[-1]).tail
         raise LogletUnavailable(f"offset {position} of loglet {self._name} cannot be read now")
 

@@ -11,7 +11,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.fabric.fabric import Fabric
 from restate_node.types.fabric import RpcCode, RpcFailure
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.log_messages import GetRecords, Records
 from restate_node.types.records import RECORD_BYTES_MAX
 
 SLOW_BYTES_PER_S: Final = 8 * 1024 * 1024
@@ -32,11 +35,13 @@ class ReadPatience:
         self._first_s = first_s
         self.timeout_s = first_s
 
-    def answered(self) -> None:
-        """Reset the timeout after an answer."""
+    async def read(self, fabric: Fabric, node: PlainNodeId, request: GetRecords) -> Records | None:
+        """Read records from one log server. None if the call fails."""
+        try:
+            answer = await fabric.call(node, request, Records, timeout_s=self.timeout_s)
+        except RpcFailure as failure:
+            if failure.code is RpcCode.TIMEOUT:
+                self.timeout_s = min(2 * self.timeout_s, self._first_s + LARGEST_TRANSFER_S)
+            return None
         self.timeout_s = self._first_s
-
-    def failed(self, failure: RpcFailure) -> None:
-        """Double the timeout if the read timed out."""
-        if failure.code is RpcCode.TIMEOUT:
-            self.timeout_s = min(2 * self.timeout_s, self._first_s + LARGEST_TRANSFER_S)
+        return answer

@@ -38,7 +38,7 @@ from restate_node.roles.admin.controller import Controller, NotController
 from restate_node.roles.admin.snapshot_requests import SnapshotRequests
 from restate_node.runtime.ports import Clock
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import GrpcError, StatusCode, invalid_argument
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -107,7 +107,7 @@ class ClusterCtrl:
         self, request: messages.SetClusterConfigurationRequest
     ) -> messages.SetClusterConfigurationResponse:
         if not request.HasField("cluster_configuration"):
-            raise _invalid("cluster_configuration is a required field")
+            raise invalid_argument("cluster_configuration is a required field")
         wanted = read_configuration(request.cluster_configuration)
         await change_configuration(self._metadata, self._store, wanted)
         return messages.SetClusterConfigurationResponse()
@@ -151,7 +151,7 @@ class ClusterCtrl:
 
     async def find_tail(self, request: messages.FindTailRequest) -> messages.FindTailResponse:
         log = LogId(request.log_id)
-        with _log_errors(_invalid("Unknown log-id")):
+        with _log_errors(invalid_argument("Unknown log-id")):
             found = await self._bifrost.find_tail(log)
         return messages.FindTailResponse(
             log_id=log,
@@ -205,7 +205,9 @@ class ClusterCtrl:
     ) -> messages.CreatePartitionSnapshotResponse:
         partition = request.partition_id
         if partition > PARTITIONS_MAX:
-            raise _invalid(f"Invalid partition id: {partition} is larger than {PARTITIONS_MAX}")
+            raise invalid_argument(
+                f"Invalid partition id: {partition} is larger than {PARTITIONS_MAX}"
+            )
         if PartitionId(partition) not in self._metadata.partition_table.value.partitions:
             raise GrpcError(StatusCode.NOT_FOUND, f"partition {partition} does not exist")
         at_least = Lsn(request.min_target_lsn) if request.HasField("min_target_lsn") else None
@@ -239,9 +241,11 @@ class ClusterCtrl:
 
     def _segment_request(self, extension: messages.ChainExtension) -> SegmentRequest:
         if extension.provider != ProviderKind.REPLICATED.value:
-            raise _invalid("Provider type is not supported")
+            raise invalid_argument("Provider type is not supported")
         if extension.params:
-            raise _invalid("params are not supported: use replication, nodeset and sequencer")
+            raise invalid_argument(
+                "params are not supported: use replication, nodeset and sequencer"
+            )
         replication = (
             read_replication(extension.replication) if extension.HasField("replication") else None
         )
@@ -257,7 +261,7 @@ class ClusterCtrl:
     def _member(self, node: PlainNodeId) -> Node:
         member = self._metadata.nodes.value.node(node)
         if member is None:
-            raise _invalid(f"{plain_text(node)} is not a member of the cluster")
+            raise invalid_argument(f"{plain_text(node)} is not a member of the cluster")
         return member
 
 
@@ -276,7 +280,7 @@ def _log_errors(unknown: GrpcError) -> Generator[None]:
 
 def _given_tail(lsn: int) -> Lsn:
     if not OLDEST_LSN <= lsn <= _LSN_MAX:
-        raise _invalid(f"{lsn} is not an LSN at which a log can end; use 1 to {_LSN_MAX}")
+        raise invalid_argument(f"{lsn} is not an LSN at which a log can end; use 1 to {_LSN_MAX}")
     return Lsn(lsn)
 
 
@@ -298,7 +302,3 @@ def _sealed_segment(segment: Segment, tail: Lsn) -> messages.SealedSegment | Non
 
 def _tail_state(state: TailState) -> messages.TailState:
     return messages.OPEN if state is TailState.OPEN else messages.SEALED
-
-
-def _invalid(message: str) -> GrpcError:
-    return GrpcError(StatusCode.INVALID_ARGUMENT, message)

@@ -29,6 +29,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.liveness import Liveness
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.gossip import NodeLiveness as Believed
@@ -55,7 +56,7 @@ class AliveNode:
     )
     disk_is_full: bool = False
     clock_ahead_ms: int = 0
-    """Of most other clocks, if it is wrong."""
+    """How far its clock is ahead of most others; 0 unless it is wrong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +78,7 @@ class ClusterState:
     nodes: Mapping[PlainNodeId, NodeEntry] = field(default_factory=lambda: MappingProxyType({}))
 
     def alive(self) -> tuple[AliveNode, ...]:
-        """Those that answered, by id."""
+        """The nodes that answered, ordered by id."""
         entries = (self.nodes[node] for node in sorted(self.nodes))
         return tuple(entry for entry in entries if isinstance(entry, AliveNode))
 
@@ -117,11 +118,7 @@ class ClusterStateCollector:
         yet: after a restart of a node, an operator must not see the processors of the former
         process.
         """
-        try:
-            async with asyncio.timeout(SETTLED_WAIT_S):
-                await self._complete.wait()
-        except TimeoutError:
-            pass
+        await wait_at_most(SETTLED_WAIT_S, self._complete.wait())
         state = self.state.value
         present = {node: self._present(node, entry) for node, entry in state.nodes.items()}
         return replace(state, nodes=MappingProxyType(present))
@@ -204,11 +201,5 @@ class ClusterStateCollector:
             self._set({node: entry for node, entry in nodes.items() if node in members})
 
     def _set(self, nodes: Mapping[PlainNodeId, NodeEntry]) -> None:
-        self.state.set(
-            replace(
-                self.state.value,
-                refreshed_at=self._clock.monotonic(),
-                versions=self._metadata.versions(),
-                nodes=MappingProxyType(dict(nodes)),
-            )
-        )
+        now, versions = self._clock.monotonic(), self._metadata.versions()
+        self.state.set(ClusterState(now, versions, MappingProxyType(dict(nodes))))

@@ -8,9 +8,9 @@ is the next free LSN, all others are LSNs of records.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import TypeAlias
 
-from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from restate_node.roles.admin.cluster_state import AliveNode, ClusterState, DeadNode, NodeEntry
@@ -26,7 +26,7 @@ def cluster_state_message(state: ClusterState, now: float) -> cluster_pb2.Cluste
     """The whole state; `now` is monotonic time."""
     versions, tails = state.versions, _tails(state)
     return cluster_pb2.ClusterState(
-        last_refreshed=_duration(max(0.0, now - state.refreshed_at)),
+        last_refreshed=timedelta(seconds=max(0.0, now - state.refreshed_at)),
         nodes_config_version=common_pb2.Version(value=versions.nodes_configuration),
         partition_table_version=common_pb2.Version(value=versions.partition_table),
         logs_metadata_version=common_pb2.Version(value=versions.logs),
@@ -52,7 +52,7 @@ def _node(entry: NodeEntry, tails: Tails) -> cluster_pb2.NodeState:
         case AliveNode():
             return cluster_pb2.NodeState(alive=_alive(entry, tails))
         case DeadNode(last_seen_ms):
-            seen = None if last_seen_ms is None else _timestamp(last_seen_ms)
+            seen = _timestamp(last_seen_ms)
             return cluster_pb2.NodeState(dead=cluster_pb2.DeadNode(last_seen_alive=seen))
 
 
@@ -72,7 +72,8 @@ def _alive(node: AliveNode, tails: Tails) -> cluster_pb2.AliveNode:
 
 
 def _processor(status: ProcessorStatus, tail: Lsn) -> cluster_pb2.PartitionProcessorStatus:
-    message = cluster_pb2.PartitionProcessorStatus(
+    epoch = status.observed_epoch
+    return cluster_pb2.PartitionProcessorStatus(
         updated_at=_timestamp(status.updated_at_ms),
         planned_mode=status.planned_mode.name,
         effective_mode=status.effective_mode.name,
@@ -83,13 +84,9 @@ def _processor(status: ProcessorStatus, tail: Lsn) -> cluster_pb2.PartitionProce
         durable_lsn=_lsn(status.durable_lsn),
         target_tail_lsn=None if status.target_tail_lsn is None else _lsn(tail),
         last_archived_log_lsn=_lsn(status.archived_lsn),
+        last_observed_leader_epoch=None if epoch is None else {"value": epoch},
+        last_record_applied_at=_timestamp(status.applied_at_ms),
     )
-    if status.observed_epoch is not None:
-        message.last_observed_leader_epoch.value = status.observed_epoch
-        message.last_observed_leader_epoch.SetInParent()
-    if status.applied_at_ms is not None:
-        message.last_record_applied_at.CopyFrom(_timestamp(status.applied_at_ms))
-    return message
 
 
 def _lsn(lsn: Lsn | None) -> common_pb2.Lsn | None:
@@ -100,10 +97,7 @@ def _node_id(node: GenerationalNodeId | None) -> common_pb2.NodeId | None:
     return None if node is None else common_pb2.NodeId(id=node.id, generation=node.generation)
 
 
-def _timestamp(unix_ms: int) -> Timestamp:
+def _timestamp(unix_ms: int | None) -> Timestamp | None:
+    if unix_ms is None:
+        return None
     return Timestamp(seconds=unix_ms // 1000, nanos=unix_ms % 1000 * 1_000_000)
-
-
-def _duration(seconds: float) -> Duration:
-    whole = int(seconds)
-    return Duration(seconds=whole, nanos=int((seconds - whole) * 1e9))

@@ -13,8 +13,8 @@ effect; the same request again completes it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
@@ -23,7 +23,7 @@ from restate_node.protocol.cluster_view import ClusterView
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
 from restate_node.protocol.placement import unplaceable
 from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.types.ids import LogId, Version
 from restate_node.types.logs import ProviderKind
 from restate_node.types.metadata import MetadataKind
@@ -43,7 +43,7 @@ class ChangeRefusal:
 
 
 def refusal_of(metadata: MetadataCache, wanted: ClusterConfiguration) -> ChangeRefusal | None:
-    """Why the cluster should not be changed so; None if it can be."""
+    """Why the change is refused, or None."""
     current = ClusterConfiguration.of(metadata.logs.value, metadata.partition_table.value)
     never = refused_change(current, wanted)
     if never is not None:
@@ -70,10 +70,11 @@ async def change_configuration(
     """
     _check(refusal_of(metadata, wanted), force)
     try:
-        await _update(
-            metadata, store, MetadataKind.PARTITION_TABLE, lambda blob: _edit_table(blob, wanted)
-        )
-        await _update(metadata, store, MetadataKind.LOGS, lambda blob: _edit_logs(blob, wanted))
+        edits = {MetadataKind.PARTITION_TABLE: _edit_table, MetadataKind.LOGS: _edit_logs}
+        for kind, edit in edits.items():
+            blob = await store.update(KEY_OF[kind], partial(edit, wanted=wanted))
+            if blob is not None:
+                metadata.install_blob(kind, blob)
     except MetadataUnavailable as error:
         raise GrpcError(
             StatusCode.UNAVAILABLE,
@@ -88,7 +89,7 @@ async def change_configuration(
 def infeasible_log_replication(
     wanted: ClusterConfiguration, nodes: NodesConfiguration
 ) -> str | None:
-    """Why no log server could store the logs so; None if some can."""
+    """Why the log servers cannot satisfy the wanted replication, or None."""
     if wanted.provider.kind is not ProviderKind.REPLICATED:
         return None
     choice = select_nodeset(
@@ -103,7 +104,7 @@ def infeasible_log_replication(
 def infeasible_partition_replication(
     wanted: ClusterConfiguration, nodes: NodesConfiguration
 ) -> str | None:
-    """Why partitions could not be placed so, even with every worker alive; None if they could."""
+    """Why the workers cannot satisfy the wanted replication even if all are alive, or None."""
     alive = frozenset(node.current_generation for node in nodes.members())
     table = PartitionTable.equal_ranges(1, wanted.partition_replication)
     view = ClusterView(nodes=nodes, table=table, epochs={}, alive=alive)
@@ -124,17 +125,6 @@ def _check(refusal: ChangeRefusal | None, force: bool) -> None:
     raise GrpcError(StatusCode.INTERNAL, text)
 
 
-async def _update(
-    metadata: MetadataCache,
-    store: MetadataClient,
-    kind: MetadataKind,
-    edit: Callable[[bytes | None], bytes | None],
-) -> None:
-    blob = await store.update(KEY_OF[kind], edit)
-    if blob is not None:
-        metadata.install_blob(kind, blob)
-
-
 def _edit_table(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | None:
     table = decode_partition_table(_provisioned(blob))
     if not table.partitions and wanted.partition_count:
@@ -149,14 +139,12 @@ def _edit_table(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | Non
 
 
 def _first_partitions(table: PartitionTable, wanted: ClusterConfiguration) -> PartitionTable:
-    """The only repartitioning there is: from none."""
+    """Create the partitions of an empty table. No other repartitioning is supported."""
     version = Version(table.version + 1)
     count, replication = wanted.partition_count, wanted.partition_replication
-    try:
+    with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
         first = PartitionTable.equal_ranges(count, replication, version)
         return replace(first, origin=table.origin)
-    except ValueError as error:
-        raise GrpcError(StatusCode.INVALID_ARGUMENT, str(error)) from None
 
 
 def _edit_logs(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | None:

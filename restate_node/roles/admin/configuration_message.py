@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from enum import Enum
+from typing import TypeVar
+
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import StatusCode, as_status, invalid_argument
 from restate_node.types.logs import ProviderConfiguration, ProviderKind
 from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.pb import cluster_pb2
 
+Choice = TypeVar("Choice", bound=Enum)
+
 
 def configuration_message(configuration: ClusterConfiguration) -> cluster_pb2.ClusterConfiguration:
-    """An absent partition replication means: on every worker."""
+    """The message. Without a partition replication, partitions run on every worker."""
     provider = configuration.provider
     replicated = provider.kind is ProviderKind.REPLICATED
     return cluster_pb2.ClusterConfiguration(
@@ -27,9 +32,9 @@ def configuration_message(configuration: ClusterConfiguration) -> cluster_pb2.Cl
 def read_configuration(message: cluster_pb2.ClusterConfiguration) -> ClusterConfiguration:
     """The whole configuration; raises INVALID_ARGUMENT with what is wrong in it."""
     provider = message.bifrost_provider
-    kind = read_provider_kind(provider.provider)
+    kind = read_choice(ProviderKind, "log provider", provider.provider)
     if kind is ProviderKind.REPLICATED and not provider.HasField("replication_property"):
-        raise _invalid("provider 'replicated' needs a replication_property")
+        raise invalid_argument("provider 'replicated' needs a replication_property")
     replication = (
         read_replication(provider.replication_property)
         if provider.HasField("replication_property")
@@ -47,20 +52,18 @@ def read_configuration(message: cluster_pb2.ClusterConfiguration) -> ClusterConf
 
 
 def read_replication(message: cluster_pb2.ReplicationProperty) -> ReplicationProperty:
-    """Raises INVALID_ARGUMENT."""
-    try:
+    """Parse a replication property. Raises INVALID_ARGUMENT."""
+    with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
         return ReplicationProperty.parse(message.replication_property)
-    except ValueError as error:
-        raise _invalid(str(error)) from None
 
 
-def read_provider_kind(text: str) -> ProviderKind:
-    """Raises INVALID_ARGUMENT."""
+def read_choice(choices: type[Choice], noun: str, text: str) -> Choice:
+    """The member with this value. Raises INVALID_ARGUMENT, which lists all values."""
     try:
-        return ProviderKind(text)
+        return choices(text)
     except ValueError:
-        known = ", ".join(kind.value for kind in ProviderKind)
-        raise _invalid(f"{text!r} is not a log provider; use one of {known}") from None
+        known = ", ".join(choice.value for choice in choices)
+        raise invalid_argument(f"{text!r} is not a {noun}; use one of {known}") from None
 
 
 def _replication_message(
@@ -69,7 +72,3 @@ def _replication_message(
     if replication is None:
         return None
     return cluster_pb2.ReplicationProperty(replication_property=str(replication))
-
-
-def _invalid(message: str) -> GrpcError:
-    return GrpcError(StatusCode.INVALID_ARGUMENT, message)

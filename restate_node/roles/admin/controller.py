@@ -27,7 +27,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Final, assert_never
@@ -57,9 +56,16 @@ from restate_node.roles.admin.liveness import Liveness
 from restate_node.roles.admin.why import partition_alternatives, partition_inputs
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.decision_events import DECISION_EVENTS_MAX, DecisionEvent
-from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, plain_text
+from restate_node.types.ids import (
+    GenerationalNodeId,
+    PartitionId,
+    PlainNodeId,
+    nodes_text,
+    plain_text,
+)
 from restate_node.types.nodes import Role
 from restate_node.types.processor_messages import (
     Assignment,
@@ -216,9 +222,7 @@ class Controller:
             await self._take_turn()
             if self.is_controller:
                 await self._step_safely()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S if self._settled else LOOK_UNSETTLED_S):
-                    await first_change(*seen)
+            await wait_at_most(LOOK_S if self._settled else LOOK_UNSETTLED_S, first_change(*seen))
 
     async def _take_turn(self) -> None:
         """A new controller decides nothing before all members were asked for their state."""
@@ -249,13 +253,10 @@ class Controller:
         self._back_until = {w.id: until for w in workers if w.id not in self._living}
 
     def _is_my_turn(self) -> bool:
-        return self._enabled and self._first_admin() == self._me
-
-    def _first_admin(self) -> GenerationalNodeId | None:
-        alive = self._liveness.alive.value
         admins = self._metadata.nodes.value.with_role(Role.ADMIN)
+        alive = self._liveness.alive.value
         living = (a.current_generation for a in admins if a.current_generation in alive)
-        return next(living, None)
+        return self._enabled and next(living, None) == self._me
 
     # ------------------------------------------------------------ one look
 
@@ -281,12 +282,9 @@ class Controller:
             self._hurry_collector()
             return
         placements = self._decide()
-        written = await self._epochs.commit(placements, self._placed)
+        written = await self._epochs.commit(placements, self._record)
         if await self._read_again() or written:
             self._again.touch()
-
-    def _placed(self, decision: Placement) -> None:
-        self._record(decision)
 
     def _decide(self) -> list[Placement]:
         """Appoint and instruct at once; what must be written is returned."""
@@ -551,9 +549,9 @@ def _is_moving(view: ClusterView) -> bool:
 def _describe(decision: Decision) -> str:
     match decision:
         case SetInitialReplicas(wanted=wanted):
-            return f"place on {_nodes(wanted.replica_set)}"
+            return f"place on {nodes_text(wanted.replica_set)}"
         case ReconfigurePartition(wanted=wanted):
-            return f"move to {_nodes(wanted.replica_set)}"
+            return f"move to {nodes_text(wanted.replica_set)}"
         case CompleteReconfiguration():
             return "the next replica set becomes the current one"
         case AppointLeader(node=node):
@@ -573,7 +571,3 @@ def _chosen(decision: Decision, view: ClusterView) -> Collection[PlainNodeId]:
             return (node,)
         case _:
             assert_never(decision)
-
-
-def _nodes(nodes: Collection[PlainNodeId]) -> str:
-    return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"

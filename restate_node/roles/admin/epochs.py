@@ -33,11 +33,7 @@ from restate_node.protocol.placement import (
 )
 from restate_node.runtime.ports import Clock
 from restate_node.types.ids import INVALID_VERSION, PartitionId
-from restate_node.types.metadata_kv import (
-    DoesNotExist,
-    MatchesVersion,
-    VersionedValue,
-)
+from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
@@ -76,17 +72,17 @@ class EpochKeeper:
         return self._known.get(partition)
 
     def metadata(self) -> dict[PartitionId, EpochMetadata]:
-        """Those that exist."""
+        """The copies of the partitions that have epoch metadata."""
         return {p: known.metadata for p, known in self._known.items() if known.metadata is not None}
 
     def forget(self) -> None:
-        """Know nothing."""
+        """Drop all copies."""
         self._known = {}
         self.outdated = set()
         self._malformed = set()
 
     def unread(self, partitions: Collection[PartitionId]) -> list[PartitionId]:
-        """Those that were never read. Malformed ones were: they wait for the next full round."""
+        """The partitions that were never read. Malformed objects wait for the next full round."""
         return [p for p in partitions if p not in self._known and p not in self._malformed]
 
     async def read(self, partitions: Collection[PartitionId]) -> bool:
@@ -181,7 +177,7 @@ def _transition(before: EpochMetadata | None, decision: Placement, now_ms: int) 
 async def _for_each(
     items: Sequence[Item], work: Callable[[Item], Awaitable[Result]]
 ) -> list[Result]:
-    """All of them, some at a time; the first error is raised once the others have ended."""
+    """Work on a limited number of items at once. Raises the first error after all have ended."""
     slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
     async def one(item: Item) -> Result:

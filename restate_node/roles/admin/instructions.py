@@ -38,7 +38,7 @@ ASSIGNMENTS_MAX: Final = 512
 
 @dataclass(slots=True)
 class _Worker:
-    """One life of a worker."""
+    """The assignments that one generation of a worker has accepted."""
 
     told: dict[PartitionId, Assignment] = field(default_factory=dict[PartitionId, Assignment])
     told_at: dict[PartitionId, float] = field(default_factory=dict[PartitionId, float])
@@ -87,25 +87,16 @@ class Instructions:
         self.sent_count += 1
 
         def answered(answer: msgspec.Struct | RpcFailure) -> None:
-            self._answered(node, worker, due, answer)
+            worker.under_way = False
+            now = self._clock.monotonic()
+            if isinstance(answer, RpcFailure):
+                worker.failed_at = now
+                logger.debug("worker instruction failed", node=str(node), error=str(answer))
+            else:
+                worker.failed_at = None
+                for assignment in due:
+                    worker.told[assignment.partition] = assignment
+                    worker.told_at[assignment.partition] = now
+            self._on_answer()
 
         self._fabric.submit(node, ControlProcessors(due), answered, timeout_s=INSTRUCT_TIMEOUT_S)
-
-    def _answered(
-        self,
-        node: GenerationalNodeId,
-        worker: _Worker,
-        due: list[Assignment],
-        answer: msgspec.Struct | RpcFailure,
-    ) -> None:
-        worker.under_way = False
-        now = self._clock.monotonic()
-        if isinstance(answer, RpcFailure):
-            worker.failed_at = now
-            logger.debug("worker instruction failed", node=str(node), error=str(answer))
-        else:
-            worker.failed_at = None
-            for assignment in due:
-                worker.told[assignment.partition] = assignment
-                worker.told_at[assignment.partition] = now
-        self._on_answer()

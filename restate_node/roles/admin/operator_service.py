@@ -13,11 +13,8 @@ from dataclasses import dataclass, replace
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.roles.admin.configuration_change import (
-    change_configuration,
-    refusal_of,
-)
-from restate_node.roles.admin.configuration_message import read_configuration
+from restate_node.roles.admin.configuration_change import change_configuration, refusal_of
+from restate_node.roles.admin.configuration_message import read_choice, read_configuration
 from restate_node.roles.admin.epoch_reads import read_epochs
 from restate_node.roles.admin.plans import Planned, plan_logs, plan_partitions
 from restate_node.roles.admin.storage_states import plan_storage_states
@@ -25,7 +22,7 @@ from restate_node.roles.admin.why import event_message
 from restate_node.roles.admin.worker_states import plan_worker_states
 from restate_node.types.cluster_configuration import ClusterConfiguration
 from restate_node.types.decision_events import DecisionEvent
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import StatusCode, as_status, invalid_argument
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, plain_text
 from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.types.partitions import EpochMetadata
@@ -85,10 +82,7 @@ class OperatorHandlers:
     async def plan_storage_states(
         self, request: messages.PlanStorageStatesRequest
     ) -> messages.PlanStorageStatesResponse:
-        try:
-            state = StorageState(request.storage_state)
-        except ValueError:
-            raise _unknown_state(request.storage_state, StorageState) from None
+        state = read_choice(StorageState, "state", request.storage_state)
         nodes, logs = self._metadata.nodes.value, self._metadata.logs.value
         plan = plan_storage_states(nodes, logs, self._members(request.nodes), state)
         return messages.PlanStorageStatesResponse(
@@ -98,10 +92,7 @@ class OperatorHandlers:
     async def plan_worker_states(
         self, request: messages.PlanWorkerStatesRequest
     ) -> messages.PlanWorkerStatesResponse:
-        try:
-            state = WorkerState(request.worker_state)
-        except ValueError:
-            raise _unknown_state(request.worker_state, WorkerState) from None
+        state = read_choice(WorkerState, "state", request.worker_state)
         plan = plan_worker_states(
             self._metadata.nodes.value,
             self._metadata.partition_table.value,
@@ -123,7 +114,7 @@ class OperatorHandlers:
             case "partition_id":
                 events = self._sources.partition_events(PartitionId(request.partition_id))
             case _:
-                raise _invalid("say of which log or partition")
+                raise invalid_argument("say of which log or partition")
         me = "" if self._metadata.me is None else str(self._metadata.me)
         return messages.GetEventsResponse(events=[event_message(event, me) for event in events])
 
@@ -133,24 +124,22 @@ class OperatorHandlers:
         asked = frozenset(PlainNodeId(number) for number in numbers)
         for node in sorted(asked):
             if self._metadata.nodes.value.node(node) is None:
-                raise _invalid(f"{plain_text(node)} is not a member of the cluster")
+                raise invalid_argument(f"{plain_text(node)} is not a member of the cluster")
         return asked
 
     async def _epochs(self) -> dict[PartitionId, EpochMetadata]:
-        """Of every partition that has been placed."""
+        """The epoch metadata of every partition that has been placed."""
         partitions = self._metadata.partition_table.value.partitions
-        try:
+        what = "the placement of the partitions cannot be read"
+        with as_status(StatusCode.UNAVAILABLE, MetadataError, CodecError, what=what):
             return await read_epochs(self._store, partitions)
-        except (MetadataError, CodecError) as error:
-            text = f"the placement of the partitions cannot be read: {error}"
-            raise GrpcError(StatusCode.UNAVAILABLE, text) from None
 
 
 def _configuration(
     request: messages.PlanConfigurationRequest | messages.SetConfigurationRequest,
 ) -> ClusterConfiguration:
     if not request.HasField("configuration"):
-        raise _invalid("configuration is a required field")
+        raise invalid_argument("configuration is a required field")
     return read_configuration(request.configuration)
 
 
@@ -168,12 +157,3 @@ def _partition_plans(plans: dict[PartitionId, Planned]) -> list[messages.Partiti
         )
         for partition, plan in plans.items()
     ]
-
-
-def _unknown_state(text: str, states: type[StorageState] | type[WorkerState]) -> GrpcError:
-    known = ", ".join(state.value for state in states)
-    return _invalid(f"{text!r} is not a state; use one of {known}")
-
-
-def _invalid(message: str) -> GrpcError:
-    return GrpcError(StatusCode.INVALID_ARGUMENT, message)

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.protocol.log.placement import Keep, judge_log
 from restate_node.protocol.replica_sets import WantedReplicas, wanted_replica_sets
-from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, plain_text
+from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, nodes_text
 from restate_node.types.logs import Chain, Logs, ReplicatedSegment, SealMarker
 from restate_node.types.nodes import NodesConfiguration
-from restate_node.types.partitions import EpochMetadata, PartitionTable
+from restate_node.types.partitions import EpochMetadata, PartitionTable, ReplicaSetConfiguration
 from restate_node.types.replication import ReplicationProperty
 
 _NOBODY = GenerationalNodeId(PlainNodeId(0), 0)
@@ -35,7 +35,7 @@ class Planned:
 
 
 def plan_logs(logs: Logs, nodes: NodesConfiguration) -> dict[LogId, Planned]:
-    """For every log, under the configuration that `logs` carries."""
+    """The plan for every log, under the configuration in `logs`."""
     return {log: _plan_log(log, logs, chain, nodes) for log, chain in sorted(logs.chains.items())}
 
 
@@ -45,15 +45,10 @@ def plan_partitions(
     epochs: Mapping[PartitionId, EpochMetadata],
     alive: Collection[GenerationalNodeId],
 ) -> dict[PartitionId, Planned]:
-    """For every partition of the table, under the replication that it carries."""
+    """The plan for every partition, under the replication in `table`."""
     view = ClusterView(nodes=nodes, table=table, epochs=epochs, alive=frozenset(alive))
     wanted = wanted_replica_sets(view)
     return {p: _plan_partition(view, p, wanted.get(p)) for p in view.partitions()}
-
-
-def nodes_text(nodes: Collection[PlainNodeId]) -> str:
-    """`[N1, N2]`."""
-    return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"
 
 
 def copies_text(replication: ReplicationProperty, nodes: Collection[PlainNodeId]) -> str:
@@ -93,11 +88,10 @@ def _plan_partition(
     following = copies_text(wanted.replication, wanted.replica_set)
     if present == following:
         return Planned(present, None, "no better placement exists")
-    return Planned(present, following, _why_moved(epoch, wanted))
+    return Planned(present, following, _why_moved(latest, wanted))
 
 
-def _why_moved(epoch: EpochMetadata | None, wanted: WantedReplicas) -> str:
-    latest = None if epoch is None else epoch.next or epoch.placed
+def _why_moved(latest: ReplicaSetConfiguration | None, wanted: WantedReplicas) -> str:
     if latest is None:
         return "the partition has no replicas yet"
     if latest.replication != wanted.replication:

@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.roles.admin.plans import Planned, nodes_text, plan_logs
-from restate_node.types.ids import LogId, PlainNodeId
+from restate_node.roles.admin.plans import Planned, plan_logs
+from restate_node.types.ids import LogId, PlainNodeId, nodes_text
 from restate_node.types.logs import Logs, ProviderKind, ReplicatedSegment
 from restate_node.types.nodes import NodesConfiguration, StorageState
 from restate_node.types.storage_rules import new_nodeset_candidates

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.types.decision_events import DecisionEvent
-from restate_node.types.ids import PartitionId, PlainNodeId, plain_text
+from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import Node, Role, WorkerState
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.pb import operator_pb2 as messages
@@ -27,11 +27,13 @@ def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str
     replication = view.table.replication
     inputs = {
         "replication": REPLICATION_EVERYWHERE if replication is None else str(replication),
-        "active workers alive": _names(node.id for node in view.eligible()),
+        "active workers alive": nodes_text(node.id for node in view.eligible()),
     }
     if epoch is not None:
         inputs |= _epoch_inputs(epoch)
-        inputs["caught up"] = _names(n for n in epoch.replicas if view.has_caught_up(n, partition))
+        inputs["caught up"] = nodes_text(
+            n for n in epoch.replicas if view.has_caught_up(n, partition)
+        )
     if (target := view.targets.get(partition)) is not None:
         inputs["appointed leader"] = plain_text(target)
     return inputs
@@ -61,9 +63,9 @@ def event_message(event: DecisionEvent, node: str) -> messages.Event:
 def _epoch_inputs(epoch: EpochMetadata) -> dict[str, str]:
     inputs: dict[str, str] = {}
     if epoch.placed is not None:
-        inputs["current replicas"] = _names(epoch.placed.replica_set)
+        inputs["current replicas"] = nodes_text(epoch.placed.replica_set)
     if epoch.next is not None:
-        inputs["next replicas"] = _names(epoch.next.replica_set)
+        inputs["next replicas"] = nodes_text(epoch.next.replica_set)
     if epoch.placement_policy.is_frozen:
         inputs["placement frozen"] = epoch.placement_policy.freeze_reason or ""
     if epoch.leadership_policy.is_frozen:
@@ -83,7 +85,3 @@ def _state(view: ClusterView, partition: PartitionId, node: Node) -> str:
     if view.status(node.id, partition) is None:
         return "alive, does not run it"
     return "alive, caught up" if view.has_caught_up(node.id, partition) else "alive, behind"
-
-
-def _names(nodes: Iterable[PlainNodeId]) -> str:
-    return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"

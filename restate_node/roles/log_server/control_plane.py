@@ -7,14 +7,13 @@ an error: the operator sees tail 1.
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 from restate_node.roles.log_server.log_store import CorruptStore
 from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.ports import StoreError
 from restate_node.types.fabric import RpcFailure
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import StatusCode, as_status
 from restate_node.types.ids import LogletId
 from restate_node.types.log_messages import DigestEntry, GetDigest, LogletHeader
 from restate_node.types.offsets import OFFSET_MAX, LogletOffset
@@ -66,9 +65,6 @@ def _entry(entry: DigestEntry) -> common.DigestEntry:
     )
 
 
-@contextmanager
-def _store_errors() -> Generator[None]:
-    try:
-        yield
-    except (RpcFailure, CorruptStore, StoreError) as error:
-        raise GrpcError(StatusCode.INTERNAL, f"the loglet cannot be read here: {error}") from None
+def _store_errors() -> AbstractContextManager[None]:
+    what = "the loglet cannot be read here"
+    return as_status(StatusCode.INTERNAL, RpcFailure, CorruptStore, StoreError, what=what)

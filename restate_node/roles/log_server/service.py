@@ -34,13 +34,10 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import LogId, LogletId, SegmentIndex
 from restate_node.types.log_messages import (
-    Checksums,
-    Digest,
     GetChecksums,
     GetDigest,
     GetLogletInfo,
     GetRecords,
-    Records,
     Release,
     Seal,
     Status,
@@ -52,7 +49,7 @@ from restate_node.types.log_messages import (
 
 logger = structlog.get_logger(__name__)
 
-Answer = TypeVar("Answer", Records, Digest, Checksums)
+Read = TypeVar("Read", GetRecords, GetDigest, GetChecksums)
 
 SERVED: Final = (
     Store,
@@ -101,9 +98,9 @@ class LogServer:
         """
         router = self._fabric.router
         router.on(Store, self._on_store)
-        router.on(GetDigest, self._on_get_digest)
-        router.on(GetRecords, self._on_get_records)
-        router.on(GetChecksums, self._on_get_checksums)
+        self._serve_reads(GetDigest, LogletWorker.digest)
+        self._serve_reads(GetRecords, LogletWorker.records)
+        self._serve_reads(GetChecksums, LogletWorker.checksums)
         self._tasks.spawn(TaskKind.LOG_SERVER, "log server writer", self._writer.run())
         reclaiming = self._reclaim.run(self._store.store)
         self._tasks.spawn(TaskKind.BACKGROUND, "log server disk", reclaiming)
@@ -120,10 +117,7 @@ class LogServer:
         router.on(
             TrimLoglet, lambda _, trim, reply: self.worker(trim.loglet).handle_trim(trim, reply)
         )
-        router.on(
-            WaitForTail,
-            self._on_wait_for_tail,
-        )
+        router.on(WaitForTail, self._on_wait_for_tail)
         router.on(GetLogletInfo, lambda _, ask, reply: reply(self.worker(ask.loglet).info()))
         self.state = LogServerState.READY
 
@@ -214,14 +208,18 @@ class LogServer:
         if waiting:
             self._sweep = self._loop.call_later(WAIT_SWEEP_S, self._expire_waits)
 
-    def _on_get_digest(self, _: Peer, request: GetDigest, reply: Reply) -> None:
-        reply(_readable(lambda: self.worker(request.loglet).digest(request)))
+    def _serve_reads(
+        self, kind: type[Read], read: Callable[[LogletWorker, Read], msgspec.Struct]
+    ) -> None:
+        """If a row cannot be read, the caller gets an error and asks another log server."""
 
-    def _on_get_records(self, _: Peer, request: GetRecords, reply: Reply) -> None:
-        reply(_readable(lambda: self.worker(request.loglet).records(request)))
+        def handle(_: Peer, request: Read, reply: Reply) -> None:
+            try:
+                reply(read(self.worker(request.loglet), request))
+            except (CorruptStore, StoreError) as error:
+                raise RpcFailure(RpcCode.FAILED, str(error)) from None
 
-    def _on_get_checksums(self, _: Peer, request: GetChecksums, reply: Reply) -> None:
-        reply(_readable(lambda: self.worker(request.loglet).checksums(request)))
+        self._fabric.router.on(kind, handle)
 
     def _evict(self) -> None:
         if len(self._workers) <= LOGLETS_IN_MEMORY_MAX:
@@ -234,11 +232,3 @@ class LogServer:
         self.state = LogServerState.FAIL_SAFE
         for worker in self._workers.values():
             worker.fail_safe()
-
-
-def _readable(read: Callable[[], Answer]) -> Answer:
-    """If a row cannot be read, the caller gets an error and asks another log server."""
-    try:
-        return read()
-    except (CorruptStore, StoreError) as error:
-        raise RpcFailure(RpcCode.FAILED, str(error)) from None

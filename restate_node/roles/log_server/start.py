@@ -12,7 +12,8 @@ from enum import Enum
 import structlog
 
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
-from restate_node.cluster.metadata_client import MetadataClient, MetadataUnavailable
+from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.protocol.log.storage_start import (
     AwaitRepair,
     LostData,

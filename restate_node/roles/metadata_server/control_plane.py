@@ -9,19 +9,21 @@ compare status codes and parts of the texts, so both are part of the interface.
 
 from __future__ import annotations
 
-from typing import Final, NoReturn, assert_never
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Final, assert_never
 
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.cluster.metadata_client import (
-    MetadataClient,
+from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata_errors import (
     MetadataError,
     MetadataRejected,
     MetadataUnavailable,
     PreconditionNotMet,
 )
 from restate_node.roles.metadata_server.service import MetadataServer
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import GrpcError, StatusCode, as_status, invalid_argument
 from restate_node.types.ids import PlainNodeId, Version, plain_text
 from restate_node.types.metadata_kv import (
     Delete,
@@ -35,9 +37,9 @@ from restate_node.types.metadata_kv import (
     Provisioned,
     Put,
     Rejected,
-    RequestId,
     Unconditional,
     VersionedValue,
+    request_ids,
 )
 from restate_node.types.metadata_messages import (
     NOT_MEMBER_TEXT,
@@ -45,7 +47,6 @@ from restate_node.types.metadata_messages import (
     Executed,
     MembershipReply,
     MembershipVerdict,
-    MetadataServerPhase,
     NotFounded,
     NotLeading,
     NotMember,
@@ -63,13 +64,6 @@ from restate_node.wire.pb import metadata_proxy_svc_pb2 as proxy_pb2
 from restate_node.wire.pb import metadata_server_svc_pb2 as server_pb2
 from restate_node.wire.storage_codec import CodecError
 
-_STATUS: Final = {
-    MetadataServerPhase.STARTING_UP: common_pb2.MS_STARTING_UP,
-    MetadataServerPhase.AWAITING_PROVISIONING: common_pb2.MS_AWAITING_PROVISIONING,
-    MetadataServerPhase.STANDBY: common_pb2.MS_STANDBY,
-    MetadataServerPhase.MEMBER: common_pb2.MS_MEMBER,
-}
-
 _CODE: Final = {
     MembershipVerdict.ALREADY_MEMBER: StatusCode.ALREADY_EXISTS,
     MembershipVerdict.NOT_A_MEMBER: StatusCode.INVALID_ARGUMENT,
@@ -85,13 +79,12 @@ class MetadataServerHandlers:
 
     def __init__(self, server: MetadataServer) -> None:
         self._server = server
-        self._client_id = server.rng.getrandbits(63)
-        self._sequence = 0
+        self._request_ids = request_ids(server.rng.getrandbits(63))
 
     async def status(self, _: Empty) -> server_pb2.StatusResponse:
-        """Always answered."""
+        """The state of this server, in every phase."""
         status = self._server.status()
-        response = server_pb2.StatusResponse(status=_STATUS[status.phase])
+        response = server_pb2.StatusResponse(status=f"MS_{status.phase.name}")
         if not status.members:
             return response
         response.configuration.version.value = status.members_version
@@ -123,55 +116,48 @@ class MetadataServerHandlers:
         return Empty()
 
     async def get(self, request: server_pb2.GetRequest) -> server_pb2.GetResponse:
-        """Linearizable; only the leader can."""
+        """Read a value linearizably. Only the leader answers."""
         self._check_identity(request)
         found = await self._answer(ReadValue(request.key))
         assert isinstance(found, ValueFound)
         return server_pb2.GetResponse(value=_value_to_pb(found.value))
 
     async def get_version(self, request: server_pb2.GetRequest) -> server_pb2.GetVersionResponse:
-        """Linearizable; only the leader can."""
+        """Read a version linearizably. Only the leader answers."""
         self._check_identity(request)
         found = await self._answer(ReadVersion(request.key))
         assert isinstance(found, VersionFound)
         return server_pb2.GetVersionResponse(version=_version_to_pb(found.version))
 
     async def put(self, request: server_pb2.PutRequest) -> Empty:
-        """Only the leader can."""
+        """Write a value. Only the leader accepts it."""
         self._check_identity(request)
         value, precondition = _value_of(request), _precondition_of(request)
-        await self._execute(Put(self._next_request(), request.key, value, precondition))
+        await self._execute(Put(next(self._request_ids), request.key, value, precondition))
         return Empty()
 
     async def delete(self, request: server_pb2.DeleteRequest) -> Empty:
-        """Only the leader can."""
+        """Delete a key. Only the leader accepts it."""
         self._check_identity(request)
         precondition = _precondition_of(request)
-        await self._execute(Delete(self._next_request(), request.key, precondition))
+        await self._execute(Delete(next(self._request_ids), request.key, precondition))
         return Empty()
 
     async def provision(self, request: server_pb2.ProvisionRequest) -> server_pb2.ProvisionResponse:
         """Provision the cluster on this server. Safe to repeat."""
         blob = request.nodes_configuration
-        try:
+        with as_status(StatusCode.INVALID_ARGUMENT, CodecError):
             configuration = decode_nodes_configuration(blob)
-        except CodecError as error:
-            raise GrpcError(StatusCode.INVALID_ARGUMENT, str(error)) from None
         fingerprint = configuration.cluster_fingerprint
         if not fingerprint:
-            text = "the nodes configuration has no cluster fingerprint"
-            raise GrpcError(StatusCode.INVALID_ARGUMENT, text)
+            raise invalid_argument("the nodes configuration has no cluster fingerprint")
         value = VersionedValue(configuration.version, blob)
         name = configuration.cluster_name
-        outcome = await self._execute(Provision(self._next_request(), value, name, fingerprint))
+        outcome = await self._execute(Provision(next(self._request_ids), value, name, fingerprint))
         assert isinstance(outcome, Provisioned)
         return server_pb2.ProvisionResponse(newly_provisioned=outcome.newly_provisioned)
 
     # ------------------------------------------------------------ inside
-
-    def _next_request(self) -> RequestId:
-        self._sequence += 1
-        return RequestId(self._client_id, self._sequence)
 
     def _check_identity(
         self,
@@ -196,7 +182,7 @@ class MetadataServerHandlers:
             case PreconditionFailed(message):
                 raise GrpcError(StatusCode.FAILED_PRECONDITION, message)
             case Rejected(message):
-                raise GrpcError(StatusCode.INVALID_ARGUMENT, message)
+                raise invalid_argument(message)
 
     async def _answer(self, operation: Operation) -> ValueFound | VersionFound | Executed:
         answer = await self._server.answer(operation)
@@ -223,37 +209,29 @@ class MetadataProxyHandlers:
         self._client = client
 
     async def get(self, request: proxy_pb2.GetRequest) -> proxy_pb2.GetResponse:
-        """Linearizable."""
-        try:
+        """Read a value linearizably."""
+        with _store_errors():
             value = await self._client.get(request.key)
-        except MetadataError as error:
-            _raise_as_status(error)
         return proxy_pb2.GetResponse(value=_value_to_pb(value))
 
     async def get_version(self, request: proxy_pb2.GetRequest) -> proxy_pb2.GetVersionResponse:
-        """Linearizable."""
-        try:
+        """Read a version linearizably."""
+        with _store_errors():
             version = await self._client.get_version(request.key)
-        except MetadataError as error:
-            _raise_as_status(error)
         return proxy_pb2.GetVersionResponse(version=_version_to_pb(version))
 
     async def put(self, request: proxy_pb2.PutRequest) -> Empty:
-        """With a precondition, retry-safe."""
+        """Write a value. With a precondition, a retry is safe."""
         value, precondition = _value_of(request), _precondition_of(request)
-        try:
+        with _store_errors():
             await self._client.put(request.key, value, precondition)
-        except MetadataError as error:
-            _raise_as_status(error)
         return Empty()
 
     async def delete(self, request: proxy_pb2.DeleteRequest) -> Empty:
-        """With a precondition, retry-safe."""
+        """Delete a key. With a precondition, a retry is safe."""
         precondition = _precondition_of(request)
-        try:
+        with _store_errors():
             await self._client.delete(request.key, precondition)
-        except MetadataError as error:
-            _raise_as_status(error)
         return Empty()
 
 
@@ -262,22 +240,20 @@ def _check_verdict(reply: MembershipReply) -> None:
         raise GrpcError(_CODE[reply.verdict], reply.reason)
 
 
-def _raise_as_status(error: MetadataError) -> NoReturn:
-    match error:
-        case PreconditionNotMet():
-            code = StatusCode.FAILED_PRECONDITION
-        case MetadataRejected():
-            code = StatusCode.INVALID_ARGUMENT
-        case MetadataUnavailable():
-            code = StatusCode.UNAVAILABLE
-        case _:
-            code = StatusCode.INTERNAL
-    raise GrpcError(code, str(error)) from None
+@contextmanager
+def _store_errors() -> Generator[None]:
+    with (
+        as_status(StatusCode.INTERNAL, MetadataError),
+        as_status(StatusCode.FAILED_PRECONDITION, PreconditionNotMet),
+        as_status(StatusCode.INVALID_ARGUMENT, MetadataRejected),
+        as_status(StatusCode.UNAVAILABLE, MetadataUnavailable),
+    ):
+        yield
 
 
 def _value_of(request: proxy_pb2.PutRequest | server_pb2.PutRequest) -> VersionedValue:
     if not request.HasField("value"):
-        raise GrpcError(StatusCode.INVALID_ARGUMENT, "value is required")
+        raise invalid_argument("value is required")
     return VersionedValue(Version(request.value.version.value), request.value.bytes)
 
 
@@ -288,7 +264,7 @@ def _precondition_of(
     | server_pb2.DeleteRequest,
 ) -> Precondition:
     if not request.HasField("precondition"):
-        raise GrpcError(StatusCode.INVALID_ARGUMENT, "precondition is required")
+        raise invalid_argument("precondition is required")
     precondition = request.precondition
     match precondition.kind:
         case metadata_pb2.NONE:
@@ -297,12 +273,10 @@ def _precondition_of(
             return DoesNotExist()
         case metadata_pb2.MATCHES_VERSION:
             if not precondition.HasField("version"):
-                text = "precondition MATCHES_VERSION needs a version"
-                raise GrpcError(StatusCode.INVALID_ARGUMENT, text)
+                raise invalid_argument("precondition MATCHES_VERSION needs a version")
             return MatchesVersion(Version(precondition.version.value))
         case _:
-            text = f"precondition kind {precondition.kind} is unknown"
-            raise GrpcError(StatusCode.INVALID_ARGUMENT, text)
+            raise invalid_argument(f"precondition kind {precondition.kind} is unknown")
 
 
 def _version_to_pb(version: Version | None) -> common_pb2.Version | None:

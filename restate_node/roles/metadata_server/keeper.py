@@ -16,12 +16,9 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.roles.metadata_server.registry import (
-    left_behind_text,
-    reconciled,
-    wants_to_join,
-)
+from restate_node.roles.metadata_server.registry import left_behind_text, reconciled, wants_to_join
 from restate_node.roles.metadata_server.replica import Replica, Unserved
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import PlainNodeId
@@ -29,8 +26,8 @@ from restate_node.types.metadata_kv import (
     NODES_CONFIGURATION_KEY,
     MatchesVersion,
     Put,
-    RequestId,
     VersionedValue,
+    request_ids,
 )
 from restate_node.types.metadata_messages import (
     JoinMetadataCluster,
@@ -63,8 +60,7 @@ class MembershipKeeper:
     def __init__(self, server: MetadataServer) -> None:
         self._server = server
         self._poked = asyncio.Event()
-        self._client_id = server.rng.getrandbits(63)
-        self._sequence = 0
+        self._request_ids = request_ids(server.rng.getrandbits(63))
         self._join_failures = 0
         self._next_join = 0.0
         self._last_refusal = ""
@@ -80,11 +76,7 @@ class MembershipKeeper:
         while True:
             self._poked.clear()
             await self._look()
-            try:
-                async with asyncio.timeout(LOOK_INTERVAL_S):
-                    await self._poked.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(LOOK_INTERVAL_S, self._poked.wait())
 
     async def _look(self) -> None:
         server = self._server
@@ -142,9 +134,8 @@ class MembershipKeeper:
         wanted = reconciled(configuration, replica.members, hlc(server.clock.unix_ms()))
         if wanted is None:
             return
-        self._sequence += 1
         command = Put(
-            RequestId(self._client_id, self._sequence),
+            next(self._request_ids),
             NODES_CONFIGURATION_KEY,
             VersionedValue(wanted.version, encode_nodes_configuration(wanted)),
             MatchesVersion(configuration.version),

@@ -118,14 +118,9 @@ def plan_recovery(
     commands: list[bytes] = []
     for key in sorted({*kv.keys(), *cached}):
         value = _renumbered(key, kv.get(key), cached.get(key), members, now_hlc)
-        rows.append(
-            RecoveredKey(
-                key,
-                kv.version(key),
-                _version(cached.get(key)),
-                None if value is None else value.version,
-            )
-        )
+        copied = decode_version(cached[key]) if key in cached else None
+        after = None if value is None else value.version
+        rows.append(RecoveredKey(key, kv.version(key), copied, after))
         if value is not None:
             request = RequestId(members.recovered_at_millis, len(commands) + 1)
             commands.append(encode_command(Put(request, key, value, Unconditional())))
@@ -133,10 +128,6 @@ def plan_recovery(
     last_index = batch.entries[0].index - 1
     former = recovery.stored_members(restored)
     return RecoveryPlan(me, restored, former, last_index, tuple(rows), batch)
-
-
-def _version(blob: bytes | None) -> Version | None:
-    return None if blob is None else decode_version(blob)
 
 
 def _renumbered(

@@ -13,13 +13,13 @@ from restate_node.roles.metadata_server.recovery import RecoveredKey, RecoveryPl
 from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.ports import StoreError
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import GrpcError, StatusCode, invalid_argument
 from restate_node.types.metadata import MetadataKind
 from restate_node.wire.pb import operator_pb2 as messages
 
 
 class RecoveryHandlers:
-    """Of one metadata server; errors are GrpcErrors."""
+    """The handler of one metadata server. Its errors are GrpcErrors."""
 
     def __init__(self, server: MetadataServer) -> None:
         self._server = server
@@ -50,7 +50,7 @@ def _copies(request: messages.RecoverMetadataRequest) -> Mapping[MetadataKind, b
     try:
         return {MetadataKind(copy.kind): copy.encoded for copy in request.copies}
     except ValueError:
-        raise GrpcError(StatusCode.INVALID_ARGUMENT, "unknown metadata kind") from None
+        raise invalid_argument("unknown metadata kind") from None
 
 
 def _response(

@@ -22,7 +22,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
-from typing import Final, NoReturn, assert_never
+from typing import Final, NoReturn
 
 import structlog
 
@@ -134,7 +134,7 @@ class Replica:
         self._options = options
         self._on_applied = on_applied
         self._send: Callable[[RaftMessage], None] | None = None
-        self._on_change: Callable[[], None] | None = None
+        self._on_change: Callable[[], None] = lambda: None
         self._applied = restored.snapshot.meta.index
         self._snapshot_index = restored.snapshot.meta.index
         self._proposals: dict[Index, _Waiting] = {}
@@ -217,13 +217,8 @@ class Replica:
         self._read_number += 1
         context = self._read_number.to_bytes(8, "big")
         queued = self._core.read_index(context)
-        match queued:
-            case ReadQueued():
-                pass
-            case NotLeader() | Busy():
-                self._raise_unserved(queued)
-            case _:
-                assert_never(queued)
+        if not isinstance(queued, ReadQueued):
+            self._raise_unserved(queued)
         waiting = self._waiting(is_write=False)
         self._reads[context] = waiting
         self.wake()
@@ -319,7 +314,8 @@ class Replica:
                 if loop.time() >= next_tick:
                     # Missed ticks are not made up for: what arrived meanwhile counts first.
                     next_tick = loop.time() + tick_s
-                    self._tick()
+                    if not self.is_retired:
+                        self._core.tick()
                 ready = self._core.take_ready()
                 if ready is None:
                     await self._sleep_until(next_tick)
@@ -333,10 +329,6 @@ class Replica:
         """Wake the task, because there may be work."""
         if self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)
-
-    def _tick(self) -> None:
-        if not self.is_retired:
-            self._core.tick()
 
     async def _sleep_until(self, next_tick: float) -> None:
         loop = asyncio.get_running_loop()
@@ -366,13 +358,9 @@ class Replica:
         if ready.soft_state is not None:
             self._note_leadership(ready.soft_state)
         if ready.soft_state is not None or ready.committed or ready.snapshot is not None:
-            self._changed()
+            self._on_change()
         if self._applied - self._snapshot_index >= max(1, self._options.log_trim_threshold):
             await self._compact()
-
-    def _changed(self) -> None:
-        if self._on_change is not None:
-            self._on_change()
 
     # ------------------------------------------------------------ applying
 

@@ -45,22 +45,13 @@ from restate_node.roles.metadata_server.recovery import (
     newest_copies,
     plan_recovery,
 )
-from restate_node.roles.metadata_server.recovery_standing import (
-    RecoveryStanding,
-    standing_of,
-)
+from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding, standing_of
 from restate_node.roles.metadata_server.registry import (
     left_behind_text,
     objection_to_join,
     objection_to_removal,
 )
-from restate_node.roles.metadata_server.replica import (
-    ChangeRefused,
-    NotLeading,
-    OnApplied,
-    Replica,
-    Unserved,
-)
+from restate_node.roles.metadata_server.replica import ChangeRefused, NotLeading, Replica, Unserved
 from restate_node.roles.metadata_server.storage import RaftStorage, StorageMark
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.meters import Meters
@@ -145,11 +136,10 @@ class MetadataServer:
         tasks: TaskCenter,
         *,
         knows_cluster: bool = False,
-        on_applied: OnApplied | None = None,
         meters: Meters | None = None,
     ) -> None:
         """`knows_cluster`: the node's own records say that its cluster was provisioned, so that a
-        lost database is not taken for a new node's. `on_applied` gets each applied value.
+        lost database is not taken for a new node's.
         """
         self.node_name = node_name
         self.address = address
@@ -162,7 +152,6 @@ class MetadataServer:
         self._disk = disk
         self._tasks = tasks
         self._knows_cluster = knows_cluster
-        self._on_applied = on_applied
         self._meters = meters or Meters()
         self._storage: RaftStorage | None = None
         self._mark = StorageMark(0)
@@ -252,15 +241,10 @@ class MetadataServer:
         self.replica = None
 
     def _applied(self, key: str, value: VersionedValue) -> None:
-        kind = _KIND_OF.get(key)
-        if kind is not None:
-            self._install(kind, value)
-        if self._on_applied is not None:
-            self._on_applied(key, value)
-
-    def _install(self, kind: MetadataKind, value: VersionedValue) -> None:
         """Update the cache. An operator may have stored an unreadable value: the store keeps it,
         and the cache skips it."""
+        if (kind := _KIND_OF.get(key)) is None:
+            return
         try:
             self.cache.install_blob(kind, value.data)
         except (CodecError, ForeignCluster) as error:

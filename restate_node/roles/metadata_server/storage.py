@@ -89,11 +89,6 @@ class Stored:
     mark: StorageMark | None
     raft: RestoredState
 
-    @property
-    def is_blank(self) -> bool:
-        """Whether this storage never took part in any cluster."""
-        return self.raft == RestoredState()
-
 
 def _format_of(mark: bytes) -> str:
     """The format in the mark of a later release. For a damaged mark, the format of this release."""

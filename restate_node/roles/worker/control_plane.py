@@ -25,7 +25,7 @@ from restate_node.roles.worker.snapshot_repository import ListedSnapshot, Snapsh
 from restate_node.roles.worker.snapshot_transfer import Nowhere
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.types.ids import PartitionId
 from restate_node.types.snapshots import SnapshotId
 from restate_node.wire.pb import operator_pb2 as messages
@@ -54,7 +54,8 @@ class SnapshotsSvc:
     ) -> AsyncIterator[messages.VerifySnapshotResponse]:
         """Reports the bytes read so far every second, and the verdict at the end."""
         repository, partition = self._present(), PartitionId(request.partition_id)
-        snapshot = _snapshot_id(request.snapshot_id)
+        with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
+            snapshot = SnapshotId.parse(request.snapshot_id)
         target = Nowhere()
 
         async def verify() -> ListedSnapshot | GrpcError | None:
@@ -103,13 +104,6 @@ def _repository_errors() -> Generator[None]:
         raise GrpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
     except ObjectStoreError as error:
         raise GrpcError(StatusCode.INTERNAL, str(error)) from None
-
-
-def _snapshot_id(text: str) -> SnapshotId:
-    try:
-        return SnapshotId.parse(text)
-    except ValueError as error:
-        raise GrpcError(StatusCode.INVALID_ARGUMENT, str(error)) from None
 
 
 def _message(row: ListedSnapshot) -> messages.RetainedSnapshot:

@@ -99,7 +99,7 @@ _RANDOM_BITS = 80
 
 @dataclass(frozen=True, slots=True)
 class RepositoryIdentity:
-    """Whose snapshots the repository holds, and who publishes them here."""
+    """The cluster that owns the snapshots, and the node that publishes them."""
 
     cluster_name: str
     cluster_fingerprint: int
@@ -108,19 +108,10 @@ class RepositoryIdentity:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryPlace:
-    """Where in the object store, and how many snapshots of a partition stay there."""
+    """The prefix of all keys, and how many snapshots of a partition are kept."""
 
     prefix: str = ""
     num_retained: int = 1
-
-
-@dataclass(frozen=True, slots=True)
-class SnapshotStatus:
-    """What the repository holds of a partition. Retained: newest first."""
-
-    latest: RetainedSnapshot
-    archived_lsn: Lsn
-    retained: tuple[RetainedSnapshot, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +121,7 @@ class PublishedSnapshot:
     snapshot: RetainedSnapshot
     """The new one, or the stored one that made it superfluous."""
     is_new: bool
-    status: SnapshotStatus
+    status: LatestSnapshot
     uploaded_bytes: int
 
 
@@ -192,10 +183,9 @@ class SnapshotRepository:
         self._rng = rng
         self._tasks = tasks
 
-    async def status(self, partition: PartitionId) -> SnapshotStatus | None:
-        """What is there; None when nothing is. Raises ForeignSnapshot, SnapshotCorrupt."""
-        stored = await self._read_latest(partition)
-        return None if stored.latest is None else _status(stored.latest)
+    async def status(self, partition: PartitionId) -> LatestSnapshot | None:
+        """The published snapshots, or None. Raises ForeignSnapshot, SnapshotCorrupt."""
+        return (await self._read_latest(partition)).latest
 
     async def publish(
         self,
@@ -214,7 +204,7 @@ class SnapshotRepository:
         """
         stored = await self._read_latest(partition)
         if stored.latest is not None and stored.latest.newest.min_applied_lsn >= min_applied_lsn:
-            return _kept(stored.latest, 0)
+            return PublishedSnapshot(stored.latest.newest, False, stored.latest, 0)
         now = self._clock.unix_ms()
         snapshot = RetainedSnapshot(
             SnapshotId.create(now, self._rng.getrandbits(_RANDOM_BITS)), min_applied_lsn, now
@@ -262,14 +252,16 @@ class SnapshotRepository:
         """Read every byte of a snapshot; `problem` is None if it is good. None: not retained, or
         not any more: its files may be on their way out.
         """
-        for retained in await self._retained(partition):
-            if retained.snapshot_id == snapshot:
-                row = await self._verified(
-                    partition, await self._listed(partition, retained), target
-                )
-                if row.problem is None or retained in await self._retained(partition):
-                    return row
-        return None
+        retained = {known.snapshot_id: known for known in await self._retained(partition)}
+        if snapshot not in retained:
+            return None
+        row = await self._listed(partition, retained[snapshot])
+        if row.metadata is not None:
+            directory, files = self._key(partition, row.snapshot.path), row.metadata.files
+            problems = await fetch_files(self._objects, directory, files, target, to_the_end=True)
+            row = replace(row, problem="; ".join(problems) or None)
+        was_pruned = row.problem is not None and row.snapshot not in await self._retained(partition)
+        return None if was_pruned else row
 
     # -- publishing
 
@@ -281,9 +273,7 @@ class SnapshotRepository:
         written: int,
         source: SnapshotSource,
     ) -> int:
-        """The files, then the manifest; returns the bytes of the files. All or nothing, as well as
-        it goes.
-        """
+        """Upload the files, then the manifest. Returns the size of the files in bytes."""
         directory = self._key(owner.partition_id, snapshot.path)
         try:
             files = await send_files(self._objects, directory, source)
@@ -306,7 +296,7 @@ class SnapshotRepository:
     async def _announce(
         self, owner: SnapshotOwner, snapshot: RetainedSnapshot, uploaded_bytes: int
     ) -> PublishedSnapshot:
-        """Make the snapshot known, unless a rival's is as new."""
+        """Add the snapshot to `latest.json`, unless another node has added one that is as new."""
         partition, asked = owner.partition_id, False
         try:
             for _ in range(PUBLISH_ATTEMPTS_MAX):
@@ -314,11 +304,15 @@ class SnapshotRepository:
                 done = self._settled(stored.latest, snapshot, partition, uploaded_bytes)
                 if done is not None:
                     return done
-                latest = self._with(owner, snapshot, stored.latest)
+                known = () if stored.latest is None else stored.latest.retained
+                kept = (snapshot, *known)[: min(self._place.num_retained, RETAINED_SNAPSHOTS_MAX)]
+                latest = LatestSnapshot(
+                    owner=owner, node_name=self._identity.node_name, retained=kept
+                )
                 asked = True
                 if await self._swap(partition, latest, stored.condition):
-                    self._evict(partition, stored.latest, latest)
-                    return PublishedSnapshot(snapshot, True, _status(latest), uploaded_bytes)
+                    self._evict(partition, tuple(old for old in known if old not in kept))
+                    return PublishedSnapshot(snapshot, True, latest, uploaded_bytes)
         except BaseException:
             if not asked:
                 self._prune_later(partition, (snapshot,))
@@ -339,27 +333,17 @@ class SnapshotRepository:
         if latest is None:
             return None
         if snapshot in latest.retained:  # a former put happened, only its answer was lost
-            return PublishedSnapshot(snapshot, True, _status(latest), uploaded_bytes)
+            return PublishedSnapshot(snapshot, True, latest, uploaded_bytes)
         if latest.newest.min_applied_lsn < snapshot.min_applied_lsn:
             return None
         # What any former put of ours was conditioned on is gone: it cannot happen any more.
         self._prune_later(partition, (snapshot,))
-        return _kept(latest, uploaded_bytes)
-
-    def _with(
-        self, owner: SnapshotOwner, snapshot: RetainedSnapshot, stored: LatestSnapshot | None
-    ) -> LatestSnapshot:
-        known = () if stored is None else stored.retained
-        return LatestSnapshot(
-            owner=owner,
-            node_name=self._identity.node_name,
-            retained=(snapshot, *known)[: min(self._place.num_retained, RETAINED_SNAPSHOTS_MAX)],
-        )
+        return PublishedSnapshot(latest.newest, False, latest, uploaded_bytes)
 
     async def _swap(
         self, partition: PartitionId, latest: LatestSnapshot, condition: PutCondition
     ) -> bool:
-        """Whether it was written for certain; if not, read it again."""
+        """Replace `latest.json`. After False, the caller must read it again."""
         key = self._key(partition, LATEST_FILE)
         try:
             await self._objects.put(key, encode_latest(latest), condition)
@@ -375,7 +359,7 @@ class SnapshotRepository:
     async def _download_any(
         self, latest: LatestSnapshot, target: SnapshotTarget, needed: Lsn
     ) -> DownloadedSnapshot | tuple[BadSnapshot, ...]:
-        """The newest that is good and new enough, or what is wrong with all of them."""
+        """Download the newest intact snapshot that reaches `needed`, or return all problems."""
         bad: list[BadSnapshot] = []
         for snapshot in latest.retained:
             if snapshot.min_applied_lsn < needed:
@@ -438,19 +422,8 @@ class SnapshotRepository:
         return ListedSnapshot(snapshot, metadata)
 
     async def _retained(self, partition: PartitionId) -> tuple[RetainedSnapshot, ...]:
-        latest = (await self._read_latest(partition)).latest
+        latest = await self.status(partition)
         return () if latest is None else latest.retained
-
-    async def _verified(
-        self, partition: PartitionId, row: ListedSnapshot, target: Nowhere
-    ) -> ListedSnapshot:
-        if row.metadata is None:
-            return row
-        directory = self._key(partition, row.snapshot.path)
-        problems = await fetch_files(
-            self._objects, directory, row.metadata.files, target, to_the_end=True
-        )
-        return replace(row, problem="; ".join(problems) or None)
 
     # -- latest.json
 
@@ -486,11 +459,7 @@ class SnapshotRepository:
 
     # -- pruning
 
-    def _evict(
-        self, partition: PartitionId, before: LatestSnapshot | None, after: LatestSnapshot
-    ) -> None:
-        known = () if before is None else before.retained
-        evicted = tuple(old for old in known if old not in after.retained)
+    def _evict(self, partition: PartitionId, evicted: tuple[RetainedSnapshot, ...]) -> None:
         self._prune_later(partition, evicted)
         name = f"sweep snapshots of partition {partition}"
         self._tasks.spawn(TaskKind.BACKGROUND, name, self._sweep(partition))
@@ -518,7 +487,7 @@ class SnapshotRepository:
         """
         try:
             paths = await self._paths(partition)
-            latest = (await self._read_latest(partition)).latest
+            latest = await self.status(partition)
         except (ObjectStoreError, SnapshotError) as error:
             logger.info("deletion of old snapshots failed", partition=partition, reason=str(error))
             return
@@ -544,14 +513,6 @@ class SnapshotRepository:
     def _key(self, partition: PartitionId, *below: str) -> str:
         prefix = (self._place.prefix,) if self._place.prefix else ()
         return "/".join((*prefix, str(partition), *below))
-
-
-def _status(latest: LatestSnapshot) -> SnapshotStatus:
-    return SnapshotStatus(latest.newest, latest.archived_lsn, latest.retained)
-
-
-def _kept(latest: LatestSnapshot, uploaded_bytes: int) -> PublishedSnapshot:
-    return PublishedSnapshot(latest.newest, False, _status(latest), uploaded_bytes)
 
 
 def _owner_text(owner: SnapshotOwner) -> str:

@@ -27,12 +27,12 @@ from restate_node.protocol.snapshot_policy import NewestSnapshot, SnapshotPolicy
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.snapshot_errors import SnapshotError
-from restate_node.roles.worker.snapshot_repository import SnapshotRepository, SnapshotStatus
+from restate_node.roles.worker.snapshot_repository import SnapshotRepository
 from restate_node.roles.worker.snapshot_transfer import Fill, SourceFile
 from restate_node.runtime.ports import Disk, ObjectStoreError, Pieces, StoreError
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition
-from restate_node.types.snapshots import RetainedSnapshot, SnapshotId
+from restate_node.types.snapshots import LatestSnapshot, RetainedSnapshot, SnapshotId
 
 logger = structlog.get_logger(__name__)
 
@@ -58,15 +58,15 @@ class DiskDirectory:
         self.path = path
 
     def files(self) -> Sequence[SourceFile]:
-        """By name."""
+        """The files, ordered by name."""
         return [SourceFile(file.name, file.size_bytes) for file in self._disk.list_files(self.path)]
 
     def read(self, name: str) -> Pieces:
-        """One file."""
+        """The content of a file."""
         return self._disk.read_pieces(f"{self.path}/{name}")
 
     async def write(self, name: str, fill: Fill) -> None:
-        """One file, whole or not at all."""
+        """Write a file atomically."""
         await self._disk.write_pieces(f"{self.path}/{name}", fill)
 
     async def clear(self) -> None:
@@ -81,7 +81,7 @@ def remove_leftovers(disk: Disk) -> None:
 
 
 class PartitionSnapshots:
-    """One life of a processor, as far as snapshots are concerned."""
+    """The snapshots of a partition, during one run of its processor."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ class PartitionSnapshots:
         )
         self._jitter = context.rng.random()
         self._creating = asyncio.Lock()
-        self._status: SnapshotStatus | None = None
+        self._status: LatestSnapshot | None = None
         self._is_known = False
 
     @property
@@ -111,7 +111,7 @@ class PartitionSnapshots:
     @property
     def newest(self) -> RetainedSnapshot | None:
         """None if there is none, or the repository was not read yet."""
-        return None if self._status is None else self._status.latest
+        return None if self._status is None else self._status.newest
 
     async def create(self, at_least: Lsn | None) -> RetainedSnapshot:
         """Take a snapshot of what is applied now. Returns an existing one if it is as new or
@@ -121,8 +121,8 @@ class PartitionSnapshots:
             applied = self._store.applied
             status = await self._refresh()
             wanted = applied if at_least is None else at_least
-            if status is not None and status.latest.min_applied_lsn >= wanted:
-                return status.latest
+            if status is not None and status.newest.min_applied_lsn >= wanted:
+                return status.newest
             if at_least is not None and applied < at_least:
                 text = f"Applied LSN below the target LSN: {applied} < {at_least}"
                 raise TargetNotReached(f"{text} for partition {self._partition.id}")
@@ -149,7 +149,7 @@ class PartitionSnapshots:
     def _is_due(self) -> bool:
         newest = None
         if self._status is not None:
-            latest = self._status.latest
+            latest = self._status.newest
             newest = NewestSnapshot(latest.min_applied_lsn, latest.created_at_ms)
         now_ms = self._context.clock.unix_ms()
         applied = self._store.applied
@@ -163,7 +163,7 @@ class PartitionSnapshots:
             return False
         return True
 
-    async def _refresh(self) -> SnapshotStatus | None:
+    async def _refresh(self) -> LatestSnapshot | None:
         self._status = await self._repository.status(self._partition.id)
         self._is_known = True
         return self._status

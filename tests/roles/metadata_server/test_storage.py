@@ -8,7 +8,7 @@ import random
 import msgspec
 import pytest
 
-from restate_node.protocol.raft.ready import Ready
+from restate_node.protocol.raft.ready import Ready, RestoredState
 from restate_node.roles.metadata_server.storage import (
     DIRECTORY,
     LOG,
@@ -65,7 +65,7 @@ def test_what_is_written_is_loaded() -> None:
 
         lives = {"n1": loop.boot("n1")}
         storage = reopen()
-        assert storage.load().is_blank and storage.load().mark is None
+        assert storage.load().raft == RestoredState() and storage.load().mark is None
         mark = StorageMark(7, PlainNodeId(1), ClusterIdentity("test", (1 << 63) + 5))
         await storage.write_mark(mark)
         state = HardState(Term(2), PlainNodeId(1), Index(2))
@@ -82,7 +82,7 @@ def test_what_is_written_is_loaded() -> None:
         await storage.persist(ready(entry(10), snapshot=image(9)))
         stored = reopen().load()
         assert stored.raft.snapshot == image(9) and stored.raft.entries == (entry(10),)
-        assert not stored.is_blank
+        assert stored.raft != RestoredState()
 
     simulate(1, main)
 
@@ -106,7 +106,7 @@ def test_founding_is_all_or_nothing(seed: int) -> None:
         stored = RaftStorage.open(SimDisk(medium, loop.boot("n1"))).load()
         whole = (mark, hard_state, (entry(1),))
         found = (stored.mark, stored.raft.hard_state, stored.raft.entries)
-        assert found == whole or (stored.is_blank and stored.mark is None)
+        assert found == whole or (stored.raft == RestoredState() and stored.mark is None)
 
     simulate(seed, main)
 

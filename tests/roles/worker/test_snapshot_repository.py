@@ -13,10 +13,7 @@ from restate_node.roles.worker.snapshot_errors import (
     SnapshotSourceChanged,
     SnapshotTooOld,
 )
-from restate_node.roles.worker.snapshot_repository import (
-    PublishedSnapshot,
-    RepositoryIdentity,
-)
+from restate_node.roles.worker.snapshot_repository import PublishedSnapshot, RepositoryIdentity
 from restate_node.roles.worker.snapshot_transfer import Fill, Nowhere
 from restate_node.runtime.ports import ObjectStoreUnavailable, Pieces
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -111,7 +108,7 @@ def test_racing_publishers(seed: int) -> None:
         failures = [r for r in results if isinstance(r, BaseException)]
         assert all(isinstance(failure, ObjectStoreUnavailable) for failure in failures)
         finished = [r for r in results if isinstance(r, PublishedSnapshot)]
-        newest = max((r.status.latest.min_applied_lsn for r in finished), default=0)
+        newest = max((r.status.newest.min_applied_lsn for r in finished), default=0)
         assert nodes.check_latest() >= newest
         nodes.bucket.faults = ObjectFaults()
         await nodes.settled()
@@ -141,7 +138,7 @@ def test_crash_at_any_step(seed: int) -> None:
         assert not victim.alive and not publishing.done()
         assert nodes.check_latest() == (5 if seed < 25 else 9)  # the last step is the answer
         published = await publish(nodes.node(3), 12)
-        assert published.status.latest.min_applied_lsn == nodes.check_latest() == 12
+        assert published.status.newest.min_applied_lsn == nodes.check_latest() == 12
 
     simulated(seed, scenario)
 
