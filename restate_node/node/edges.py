@@ -33,6 +33,7 @@ from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
+from restate_node.roles.http_ingress.request_spans import RequestSpans
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.log_server.control_plane import LogServerSvc
 from restate_node.roles.metadata_server.control_plane import (
@@ -211,7 +212,14 @@ def ingress_api(node: Node) -> Ingress:
         node.disk_watch.no_room,
         meters=node.ports.meters,
         ingestion=IngestionService(ingestion),
+        spans=_request_spans(node),
     )
+
+
+def _request_spans(node: Node) -> RequestSpans | None:
+    if node.ports.tracer is None:
+        return None
+    return RequestSpans(node.ports.tracer, node.ports.stream(), node.cluster_format)
 
 
 def _advertised(node: Node) -> list[NamedAddress]:

@@ -350,6 +350,7 @@ class Node:
             self.memory,
             self.cluster_format,
             meters=self.ports.meters,
+            tracer=self.ports.tracer,
         )
 
     async def _ask_node(self, node: PlainNodeId) -> NodeState:
@@ -437,6 +438,8 @@ class Node:
             await self.ports.services.close()
         if self.ports.objects is not None:
             await self.ports.objects.close()
+        if self.ports.tracer is not None:
+            await self.ports.tracer.close()
 
     # ------------------------------------------------------------ inside
 

@@ -8,6 +8,7 @@ from random import Random
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, ObjectStore, Transport
 from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.tracing import Tracer
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,8 @@ class Ports:
     memory_bytes: int = 4 * 1024**3
     """Free memory at the start, divided by `protocol.memory_shares`."""
     meters: Meters = field(default_factory=Meters)
+    tracer: Tracer | None = None
+    """None when no endpoint is configured."""
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

@@ -63,6 +63,7 @@ from restate_node.runtime.real.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
+from restate_node.runtime.tracing import Tracer
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.nodes import Role
 from restate_node.types.options import ListenMode, LogFormat, NodeOptions
@@ -159,7 +160,17 @@ def _build(
         objects = _objects(options, random.Random(rng.getrandbits(64)))
         meters = Meters()
         services = _services(options, meters)
-        ports = Ports(RealClock(), data_plane, disk, rng, objects, services, memory_bytes, meters)
+        ports = Ports(
+            RealClock(),
+            data_plane,
+            disk,
+            rng,
+            objects,
+            services,
+            memory_bytes,
+            meters,
+            _tracer(options),
+        )
         return Node(options, ports, str(directory)), data_plane
     except (StoreError, MarkerError) as error:
         raise StartError(str(error)) from None
@@ -171,6 +182,19 @@ def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
     except ValueError as error:
         raise StartError(str(error)) from None
     return None if opened is None else opened[0]
+
+
+def _tracer(options: NodeOptions) -> Tracer | None:
+    """A mistake here does not stop the node: release 0.1.0 started with any of these values."""
+    try:
+        if options.tracing.receiver() is None:
+            return None
+        from restate_node.runtime.real.tracing.tracer import OtlpTracer
+
+        return OtlpTracer(options.tracing, f"{options.cluster_name}/{options.node_name}")
+    except Exception as error:  # the SDK rejects its variables with exceptions of several kinds
+        logger.warning("tracing is off", reason=str(error))
+        return None
 
 
 def _services(options: NodeOptions, meters: Meters) -> ServiceTransport | None:

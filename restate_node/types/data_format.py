@@ -25,6 +25,7 @@ class Format(IntEnum):
     lie beside the rows of their invocations (`protocol.partition.large_results`), and values
     above 1 MiB come in pieces (`types.large_values`).
     Calls have scopes and limit keys (`types.scopes`).
+    Invocations have a place in a trace (`types.trace_context`).
     Schedules (`types.schedules`).
     Producers ingest batches, which may wait in backlogs (`protocol.partition.backlog_table`).
     """

@@ -17,6 +17,7 @@ import msgspec
 
 from restate_node.types.targets import Target
 from restate_node.types.textual_ids import InvocationId
+from restate_node.types.trace_context import InvocationTrace
 
 RawInvocationId = NewType("RawInvocationId", bytes)
 """Partition key (8 bytes), uuid (16 bytes), both big-endian."""
@@ -125,3 +126,5 @@ class Invocation(msgspec.Struct, frozen=True, array_like=True):
     """If this is not 0, `argument` refers to so many pieces that a client sent. Since format 2."""
     limit_key: str | None = None
     """Only with a scope in the target (`types.scopes`). Since format 2."""
+    trace: InvocationTrace | None = None
+    """Since format 2. Release 0.1.0 ignores it."""

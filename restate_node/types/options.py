@@ -61,6 +61,7 @@ from restate_node.types.settings import (
     text,
 )
 from restate_node.types.tls_options import PORT_MODE, SECRET, SECRET_REQUIRED, TlsOptions
+from restate_node.types.tracing_options import TracingOptions
 
 PARTITIONS_MAX = 65_535
 NODESET_SIZE_MAX = 128
@@ -545,6 +546,9 @@ class NodeOptions:
     ] = DAY_MS
     gossip: Annotated[GossipOptions, prefixed("The failure detector.")] = field(
         default_factory=GossipOptions
+    )
+    tracing: Annotated[TracingOptions, prefixed("Traces of invocations.")] = field(
+        default_factory=TracingOptions
     )
     default_retry_policy: Annotated[InvocationRetryOptions, table("Retries of invocations.")] = (
         field(default_factory=InvocationRetryOptions)

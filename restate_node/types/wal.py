@@ -36,6 +36,7 @@ from restate_node.types.partitions import KeyRange
 from restate_node.types.rules import Limits
 from restate_node.types.schedules import Change, Moment
 from restate_node.types.targets import TargetKind
+from restate_node.types.trace_context import InvocationTrace
 
 PRODUCER_ID_BYTES: Final = 16
 
@@ -163,6 +164,8 @@ class Callee(msgspec.Struct, frozen=True, array_like=True):
     invocation: RawInvocationId
     kind: TargetKind
     retention: Retention
+    trace: InvocationTrace | None = None
+    """Since format 2. Release 0.1.0 ignores it."""
 
 
 class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):

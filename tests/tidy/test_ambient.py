@@ -48,6 +48,7 @@ OWNERS = {
     "httptools": ("runtime/real",),
     "hypercorn": ("runtime/real",),
     "jh2": ("runtime/real",),
+    "opentelemetry": ("runtime/real",),
     "prometheus_client": ("runtime/real", "node"),
     "pyarrow": ("roles/admin/sql", "ctl"),
     "rich": ("ctl",),

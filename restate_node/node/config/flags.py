@@ -40,12 +40,12 @@ OVERRIDES = (
     "log-filter",
     "log-format",
     "log-disable-ansi-codes",
+    "tracing-endpoint",
+    "tracing-services-endpoint",
 )
 """Keys that have a flag."""
 
 OF_RESTATE = (
-    "tracing-endpoint",
-    "tracing-services-endpoint",
     "tracing-runtime-endpoint",
     "tracing-json-path",
     "tracing-filter",

@@ -65,11 +65,6 @@ MISSED: Final = (
     "max-journal-retention",
     "max-retry-policy-max-attempts",
     "max-workflow-completion-retention",
-    "tracing-endpoint",
-    "tracing-headers.*",
-    "tracing-json-path",
-    "tracing-runtime-endpoint",
-    "tracing-services-endpoint",
     "worker.invoker.action-throttling.*",
     "worker.invoker.invocation-throttling.*",
 )

@@ -40,6 +40,7 @@ from restate_node.types.invocations import (
 )
 from restate_node.types.journal import AwaitPoint
 from restate_node.types.targets import Target
+from restate_node.types.trace_context import InvocationTrace
 from restate_node.types.wal import Pinned
 
 INVOCATION: Final = b"iv"
@@ -110,6 +111,8 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     told: int = 0
     limit_key: str | None = None
     """Only with a scope in the target (`types.scopes`). Since format 2."""
+    trace: InvocationTrace | None = None
+    """Since format 2. Release 0.1.0 ignores it."""
 
     def with_(self, **changes: Any) -> InvocationRecord:
         """The same with other fields."""

@@ -51,6 +51,7 @@ from restate_node.roles.http_ingress.paths import (
     parse_path,
 )
 from restate_node.roles.http_ingress.request_metrics import RequestMetrics
+from restate_node.roles.http_ingress.request_spans import RequestSpans
 from restate_node.roles.http_ingress.requests import (
     ClientLeft,
     IngressRequest,
@@ -119,6 +120,7 @@ class Ingress:
         no_room: Callable[[], str | None] = lambda: None,
         meters: Meters | None = None,
         ingestion: IngestionService | None = None,
+        spans: RequestSpans | None = None,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
         this node accepts no new work, or None.
@@ -131,6 +133,7 @@ class Ingress:
         self._no_room = no_room
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
+        self._spans = spans
         self._waiting: dict[asyncio.Task[Any], None] = {}
 
     def stop_waiting(self) -> None:
@@ -268,6 +271,8 @@ class Ingress:
             )
             created = self._client.invocation(wanted)
             _check_room(self._client.no_room(created))
+            if self._spans is not None:
+                created = self._spans.traced(created, request.client)
             if body.is_complete:
                 return created
             sending = self._client.send_argument(created, body)

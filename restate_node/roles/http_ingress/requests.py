@@ -54,13 +54,14 @@ class ClientLeft(Exception):
 class IngressRequest:
     """One request without its body."""
 
-    __slots__ = ("_headers", "_query", "call", "method", "raw_path")
+    __slots__ = ("_headers", "_query", "call", "client", "method", "raw_path")
 
     def __init__(self, scope: MutableMapping[str, Any]) -> None:
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()
         self._query: bytes = scope["query_string"]
         self._headers: list[tuple[bytes, bytes]] = list(scope["headers"])
+        self.client: tuple[str, int] | None = scope.get("client")
         self.call: CallPath | None = None
         """Set once the handler is known to exist."""
 

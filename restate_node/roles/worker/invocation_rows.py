@@ -215,6 +215,9 @@ _STORED: Final[Mapping[str, Callable[[RawInvocationId, InvocationRecord], Any]]]
     "pinned_service_protocol_version": lambda _, r: (
         None if r.pinned is None else r.pinned.protocol_version
     ),
+    "trace_id": lambda _, r: (
+        r.trace.start.trace_id if r.trace and r.trace.start.is_sampled else None
+    ),
     "journal_size": lambda _, r: r.entries,
     "journal_commands_size": lambda _, r: r.commands,
     "created_at": lambda _, r: r.created_at_ms,

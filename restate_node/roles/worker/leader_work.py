@@ -122,7 +122,7 @@ class LeaderWork:
         self.schedules = Schedules(store, term, services)
         self._timers = Timers(store, term, context.clock, self.schedules)
         self._outbox = Outbox(partition, store, term, context.log, services.partition_table)
-        self._observer = InvocationObserver(partition.id, services, context.clock)
+        self._observer = InvocationObserver(partition.id, store, context)
         self.invoker = Invoker(
             store, services, self, context.tasks, context.clock, context.rng, self._observer
         )

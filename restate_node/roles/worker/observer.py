@@ -1,10 +1,11 @@
-"""Measures the invocations of a partition on its leader, so that each counts on one node."""
+"""Measures and traces the invocations of a partition. Only its leader does, so each counts once."""
 
 from __future__ import annotations
 
 from restate_node.protocol.partition.effects import Ended
-from restate_node.roles.worker.invoker.context import Services
-from restate_node.runtime.ports import Clock
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.spans import InvocationSpans
 from restate_node.types import metrics
 from restate_node.types.ids import PartitionId
 from restate_node.types.invocations import Failure
@@ -14,7 +15,11 @@ from restate_node.types.wal import RunEnd, Suspended
 class InvocationObserver:
     """The leader and its runs call it."""
 
-    def __init__(self, partition: PartitionId, services: Services, clock: Clock) -> None:
+    def __init__(self, partition: PartitionId, store: TableReader, context: WorkerContext) -> None:
+        services, clock = context.services, context.clock
+        self.spans: InvocationSpans | None = None
+        if services.tracer is not None:
+            self.spans = InvocationSpans(store, services, clock, context.rng)
         self._partition = partition
         self._meters = services.meters
         self._clock = clock
@@ -55,3 +60,5 @@ class InvocationObserver:
         durations.observe(took_ms / 1000 if took_ms > 0 else 0.0)
         if isinstance(effect.outcome, Failure):
             self._counts[metrics.INVOCATIONS_FAILED, service, handler] += 1
+        if self.spans is not None:
+            self.spans.ended(effect.invocation, record, effect.outcome)

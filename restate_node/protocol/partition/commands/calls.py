@@ -56,6 +56,7 @@ def call(
         machine.now_ms,
         seed_of(callee.invocation, invocation, meaning.id_completion),
         limit_key=parse_limit_key(meaning.limit_key, meaning.scope),
+        trace=callee.trace,
     )
     machine.send(partition_key_of_id(callee.invocation), Invoke(made))
     return [machine.codec.id_completion(meaning.id_completion, callee.invocation)]

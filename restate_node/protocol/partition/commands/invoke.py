@@ -68,6 +68,7 @@ def begin(
         pinned=pinned,
         outcome=_outcome(machine, journal),
         limit_key=call.limit_key,
+        trace=call.trace,
     )
     machine.effects.append(Accepted(call.id, call.random_seed, True, call.start_at_ms))
     if call.target.scope:

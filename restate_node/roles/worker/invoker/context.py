@@ -11,6 +11,7 @@ from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.large_values import Piece
@@ -33,6 +34,7 @@ class Services:
     frames: ServiceCodec
     memory: MemoryBudget
     meters: Meters = field(default_factory=Meters, kw_only=True)
+    tracer: Tracer | None = field(default=None, kw_only=True)
     cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
 
 

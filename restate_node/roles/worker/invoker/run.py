@@ -39,17 +39,18 @@ from restate_node.protocol.partition.invocation_table import (
 )
 from restate_node.protocol.partition.journal_events import last_transient_error
 from restate_node.protocol.partition.journal_table import (
-    peek_entry,
     read_journal,
 )
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.value_table import size_of
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
+from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunLog, Services
 from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.roles.worker.invoker.sender import Sender
+from restate_node.roles.worker.invoker.spans import InvocationSpans, trace_headers
 from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
@@ -74,7 +75,6 @@ from restate_node.types.wal import (
     RunEnd,
     SendingRun,
 )
-from restate_node.wire.service_commands import input_headers
 
 logger = structlog.get_logger(__name__)
 
@@ -82,9 +82,6 @@ HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
-TRACE_HEADERS: Final = ("traceparent", "tracestate")
-HEADERS_SEARCHED_BYTES: Final = 16 * 1024
-"""Of an input, which begins with its headers."""
 
 
 class RunIsOver(Exception):
@@ -115,6 +112,7 @@ class InvocationRun:
         self._clock = clock
         self._rng = rng
         self._observer = observer
+        self._span: AttemptSpan | None = None
         self._end: RunEnd | None = None
         self._memory = services.memory.share()
         self._unwritten = 0
@@ -147,7 +145,8 @@ class InvocationRun:
         self.queued = None
         try:
             while True:
-                result = await self._try()
+                spans = self._observer.spans
+                result = await (self._try() if spans is None else self._try_in_span(spans))
                 if isinstance(result, Reported):
                     return
                 if self._end_after(result):
@@ -160,6 +159,8 @@ class InvocationRun:
 
     def report(self, progress: AttemptProgress) -> None:
         """Write a report of this run."""
+        if self._span is not None:
+            progress = self._span.reported(progress)
         self._log.report(progress, self._written)
         self._end = progress.end
         self._reports += 1
@@ -198,6 +199,16 @@ class InvocationRun:
 
     # ------------------------------------------------------------ attempts
 
+    async def _try_in_span(self, spans: InvocationSpans) -> Reported | AttemptFailure:
+        span = self._span = spans.attempt(self.invocation, self._record())
+        result = None
+        try:
+            result = await self._try()
+            return result
+        finally:
+            self._span = None
+            span.end(result if isinstance(result, AttemptFailure) else None)
+
     async def _try(self) -> Reported | AttemptFailure:
         record = self._record()
         began_s = self._observer.attempt_began()
@@ -206,6 +217,8 @@ class InvocationRun:
         place = self._place(record)
         if isinstance(place, AttemptFailure):
             return place
+        if self._span is not None:
+            place = self._span.placed(place)
         self.deployment = place.deployment.id
         self.last_start_ms, self.next_retry_ms = self._clock.unix_ms(), None
         attempt = self.attempt = Attempt(
@@ -267,21 +280,8 @@ class InvocationRun:
             text = f"{deployment.uri} and this server have no protocol version in common"
             return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
         if self._trace is None:
-            self._trace = self._read_trace()
+            self._trace = trace_headers(self._store, self.invocation)
         return AttemptPlace(deployment, handler, version, pinned is None, target.key, self._trace)
-
-    def _read_trace(self) -> Headers:
-        """The trace headers of the caller."""
-        beginning = peek_entry(self._store, self.invocation, 0, HEADERS_SEARCHED_BYTES)
-        if TRACE_HEADERS[0].encode() not in beginning:
-            return ()
-        return tuple(
-            (header.name, header.value)
-            for header in input_headers(beginning)
-            if header.name in TRACE_HEADERS
-            and header.value.isascii()
-            and header.value.isprintable()
-        )
 
     def _begin(self, place: AttemptPlace) -> SessionBegin:
         record = self._record()

@@ -1,0 +1,36 @@
+"""Begins the trace of a call, or continues that of the client, with the span `ingress`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+
+from msgspec.structs import replace
+
+from restate_node.runtime.tracing import Attributes, Span, Step, Tracer, enter_trace
+from restate_node.types.data_format import Format
+from restate_node.types.invocations import Invocation
+from restate_node.types.trace_context import InvocationTrace, parse_span_context
+
+
+@dataclass(frozen=True, slots=True)
+class RequestSpans:
+    """Only an ingress with a tracer has it."""
+
+    tracer: Tracer
+    rng: Random
+    cluster_format: Callable[[], int]
+
+    def traced(self, call: Invocation, client: tuple[str, int] | None) -> Invocation:
+        """Export the span, and return the call with its place in the trace."""
+        if self.cluster_format() < Format.SECOND:
+            return call
+        parent = parse_span_context({header.name: header.value for header in call.headers})
+        own, at_ms = enter_trace(self.tracer, parent, self.rng.getrandbits(128)), call.created_at_ms
+        socket: Attributes = {}
+        if client is not None:
+            socket = {"client.socket.address": client[0], "client.socket.port": client[1]}
+        span = Span(Step.INGRESS, call.id, call.target, own, parent, at_ms, at_ms, socket)
+        self.tracer.export(span)
+        return replace(call, trace=InvocationTrace(own.child(self.rng.getrandbits(64)), own))

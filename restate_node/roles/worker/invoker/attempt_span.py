@@ -1,0 +1,108 @@
+"""The span of one attempt. Its events come from the reports of the attempt.
+
+The span also adds its context to each call in a report. So the callee's place in the trace is in
+the log, and is the same on all replicas.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import replace as with_fields
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.place import AttemptPlace
+from restate_node.runtime.ports import Clock
+from restate_node.runtime.tracing import Attributes, Span, SpanEvent
+from restate_node.types.attempts import AttemptFailure, MalformedMessage
+from restate_node.types.data_format import Format
+from restate_node.types.journal import CompletionId, Entry, MessageType, is_command
+from restate_node.types.trace_context import InvocationTrace, hex_id
+from restate_node.types.wal import AttemptProgress, Completed, ProposedEntry, Suspended
+from restate_node.wire.journal_texts import command_type
+from restate_node.wire.service_commands import command_name
+
+EVENTS_MAX: Final = 128
+"""Of entries. OpenTelemetry's SDKs have the same limit."""
+PARSED_BYTES_MAX: Final = 64 * 1024
+"""Events of larger entries have no name or id, because parsing copies the value."""
+_LIFECYCLE: Final = "restate.invocation.lifecycle."
+_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*@")
+
+
+class AttemptSpan:
+    """The run of the attempt calls it."""
+
+    def __init__(self, span: Span, services: Services, clock: Clock, rng: Random) -> None:
+        self._span = span
+        self._services = services
+        self._clock = clock
+        self._rng = rng
+        self._events: list[SpanEvent] = []
+
+    def placed(self, place: AttemptPlace) -> AttemptPlace:
+        """Note the deployment. Returns the place with this span as the parent for the service."""
+        self._span.attributes = {
+            **self._span.attributes,
+            "restate.deployment.id": place.deployment.id,
+            "restate.deployment.address": _SECRETS.sub("", place.deployment.uri),
+            "restate.deployment.service_protocol_version": place.protocol_version,
+        }
+        return with_fields(place, trace=self._span.context.headers())
+
+    def reported(self, progress: AttemptProgress) -> AttemptProgress:
+        """Note the entries and the end. Returns the report to write."""
+        if self._span.context.is_sampled:
+            for entry in progress.entries[: EVENTS_MAX - len(self._events)]:
+                with suppress(MalformedMessage):
+                    self._note_entry(entry)
+        if isinstance(progress.end, Suspended):
+            self._note(f"{_LIFECYCLE}suspended", {})
+        self._span.is_ok = isinstance(progress.end, Completed)
+        if self._services.cluster_format() < Format.SECOND:
+            return progress
+        return replace(progress, entries=tuple(map(self._traced, progress.entries)))
+
+    def end(self, failure: AttemptFailure | None) -> None:
+        """Export the span."""
+        span, tracer = self._span, self._services.tracer
+        assert tracer is not None, "only a node with a tracer makes spans"
+        if failure is not None:
+            span.error = _SECRETS.sub("", failure.message)
+            told = {"exception.type": failure.error_code.value, "exception.message": span.error}
+            self._note("exception", told)
+        span.ended_ms, span.events = self._clock.unix_ms(), self._events
+        tracer.export(span)
+
+    def _traced(self, entry: ProposedEntry) -> ProposedEntry:
+        """A one-way call begins a new trace. Otherwise a handler that sends to itself would make an
+        endless one.
+        """
+        if entry.callee is None:
+            return entry
+        own = self._span.context
+        start = own.child(self._rng.getrandbits(64))
+        if entry.kind == MessageType.ONE_WAY_CALL_COMMAND:
+            start = replace(start, trace_id=hex_id(self._rng.getrandbits(128), 32), state="")
+        return replace(entry, callee=replace(entry.callee, trace=InvocationTrace(start, own)))
+
+    def _note_entry(self, proposed: ProposedEntry) -> None:
+        entry, told = Entry(proposed.kind, proposed.payload), dict[str, str]()
+        is_small = len(entry.payload) <= PARSED_BYTES_MAX
+        if is_command(entry.kind):
+            told["restate.journal.command.type"] = f"Command/{command_type(entry.kind)}"
+            if is_small and (name := command_name(entry)):
+                told["restate.journal.command.name"] = name
+            self._note(f"{_LIFECYCLE}new_command", told)
+        elif entry.kind == MessageType.RUN_COMPLETION:
+            answered = self._services.journal.notification_id(entry) if is_small else None
+            if isinstance(answered, CompletionId):
+                told["restate.journal.notification.id"] = f"CompletionId: {answered.number}"
+            self._note(f"{_LIFECYCLE}run_ended", told)
+
+    def _note(self, name: str, attributes: Attributes) -> None:
+        self._events.append(SpanEvent(name, self._clock.unix_ms(), attributes))

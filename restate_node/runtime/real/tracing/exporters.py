@@ -1,0 +1,110 @@
+"""Sends batches of spans to the receiver, on the thread of OpenTelemetry's batch processor.
+
+The library logs each retry and each dropped span. Here its lines only give the reason for one
+warning a minute. After a failure the node drops spans for a while, before they cost anything.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from base64 import b64decode
+from collections.abc import Sequence
+from time import monotonic
+from typing import Any, Final
+from urllib.request import Request, urlopen
+
+import structlog
+from google.protobuf.json_format import MessageToJson
+from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
+from opentelemetry.sdk.trace import ReadableSpan
+from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
+
+from restate_node.types.tracing_options import OtlpProtocol
+
+logger = structlog.get_logger(__name__)
+
+WARNING_INTERVAL_S: Final = 60.0
+PAUSE_S: Final = 10.0
+JSON_TIMEOUT_S: Final = 10.0
+REASON_CHARACTERS_MAX: Final = 300
+_IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
+
+
+class Warnings(logging.Handler):
+    """Takes the log lines of the library, and passes on one a minute."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self._warned_s = -math.inf
+        library = logging.getLogger("opentelemetry")
+        library.handlers, library.propagate = [self], False
+        library.setLevel(logging.WARNING)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if monotonic() - self._warned_s >= WARNING_INTERVAL_S:
+            self._warned_s = monotonic()
+            error = f" {record.exc_info[1]}" if record.exc_info else ""
+            reason = (record.getMessage() + error)[:REASON_CHARACTERS_MAX]
+            logger.warning("traces may be incomplete", reason=reason)
+
+
+class PausingExporter(SpanExporter):
+    """An exporter that drops all spans for `PAUSE_S` after a batch has failed."""
+
+    def __init__(self, protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> None:
+        self._exporter = _exporter(protocol, url, headers)
+        self._failed_s = -math.inf
+
+    @property
+    def is_paused(self) -> bool:
+        return monotonic() - self._failed_s < PAUSE_S
+
+    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+        result = SpanExportResult.FAILURE
+        if not self.is_paused:
+            try:
+                result = self._exporter.export(spans)
+            finally:
+                if result is SpanExportResult.FAILURE:
+                    self._failed_s = monotonic()
+        return result
+
+    def shutdown(self) -> None:
+        self._exporter.shutdown()
+
+
+def _exporter(protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> SpanExporter:
+    """Each exporter loads a large client library, so only the chosen one is imported."""
+    match protocol:
+        case OtlpProtocol.GRPC:
+            from opentelemetry.exporter.otlp.proto.grpc import trace_exporter as over_grpc
+
+            return over_grpc.OTLPSpanExporter(url, headers=headers or None)
+        case OtlpProtocol.HTTP_PROTOBUF:
+            from opentelemetry.exporter.otlp.proto.http import trace_exporter as over_http
+
+            return over_http.OTLPSpanExporter(url, headers=headers or None)
+        case OtlpProtocol.HTTP_JSON:
+            return _JsonExporter(url, headers)
+
+
+class _JsonExporter(SpanExporter):
+    """OpenTelemetry has no stable exporter for JSON."""
+
+    def __init__(self, url: str, headers: dict[str, str]) -> None:
+        self._url = url
+        self._headers = headers | {"content-type": "application/json"}
+
+    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+        """Raises OSError, which the batch processor logs."""
+        text = MessageToJson(encode_spans(spans), indent=None, use_integers_for_enums=True)
+        body = json.dumps(json.loads(text, object_hook=_with_hex_ids)).encode()
+        with urlopen(Request(self._url, body, self._headers), timeout=JSON_TIMEOUT_S):
+            return SpanExportResult.SUCCESS
+
+
+def _with_hex_ids(fields: dict[str, Any]) -> dict[str, Any]:
+    """OTLP differs from the JSON of protobuf, which has base64."""
+    return fields | {name: b64decode(fields[name]).hex() for name in _IDS & fields.keys()}

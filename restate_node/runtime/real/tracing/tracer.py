@@ -1,0 +1,112 @@
+"""`Tracer` on OpenTelemetry's SDK, which also reads its usual `OTEL_` variables.
+
+Span ─▶ span of the SDK ─▶ bounded queue ─ thread ─▶ `exporters` ─▶ receiver
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Final
+
+from opentelemetry import trace as api
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
+from opentelemetry.sdk.trace import Event, ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import BatchSpanProcessor
+from opentelemetry.sdk.util.instrumentation import InstrumentationScope
+
+from restate_node import __version__
+from restate_node.runtime.real.threads import finish_in_thread
+from restate_node.runtime.real.tracing.exporters import PausingExporter, Warnings
+from restate_node.runtime.tracing import Attributes, Span, Step
+from restate_node.types.invocations import id_text
+from restate_node.types.trace_context import SpanContext
+from restate_node.types.tracing_options import TracingOptions
+
+CLOSE_TIMEOUT_S: Final = 1.0
+TEXT_CHARACTERS_MAX: Final = 1024
+"""Of keys, names of steps and errors. Receivers reject a whole batch if it is too large."""
+_NS_PER_MS: Final = 1_000_000
+_SCOPE: Final = InstrumentationScope("services")
+_KINDS: Final = {Step.INGRESS: api.SpanKind.SERVER, Step.START: api.SpanKind.CONSUMER}
+
+
+class OtlpTracer:
+    """Connects with its first batch."""
+
+    def __init__(self, options: TracingOptions, instance: str) -> None:
+        """`instance` names the node. Raises if an `OTEL_` variable is unusable."""
+        receiver = options.receiver()
+        assert receiver is not None, "a tracer has an endpoint"
+        self._warnings = Warnings()
+        own = {
+            "service.name": "Restate",
+            "service.namespace": "Restate",
+            "service.instance.id": instance,
+            "service.version": __version__,
+        }
+        self._resource = Resource(own).merge(OTELResourceDetector().detect())
+        self._sampler = TracerProvider(resource=self._resource, shutdown_on_exit=False).sampler
+        headers = {name.lower(): value for name, value in options.headers or ()}
+        self._exporter = PausingExporter(*receiver, headers)
+        self._batches = BatchSpanProcessor(self._exporter)
+
+    def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
+        remote = api.INVALID_SPAN if parent is None else api.NonRecordingSpan(_context(parent))
+        result = self._sampler.should_sample(api.set_span_in_context(remote), int(trace_id, 16), "")
+        return result.decision.is_sampled()
+
+    def export(self, span: Span) -> None:
+        if span.context.is_sampled and not self._exporter.is_paused:
+            self._batches.on_end(_readable(span, self._resource))
+
+    async def close(self) -> None:
+        """The SDK would wait half a minute for a silent receiver."""
+        closing = threading.Thread(target=self._batches.shutdown, name="last spans", daemon=True)
+        closing.start()
+        await finish_in_thread(lambda: closing.join(CLOSE_TIMEOUT_S))
+
+
+def _readable(span: Span, resource: Resource) -> ReadableSpan:
+    target, context = span.target, _context(span.context)
+    cause = None if span.cause is None else _context(span.cause)
+    links = [api.Link(cause)] if cause is not None and cause.trace_id != context.trace_id else []
+    between = "/{key}/" if target.kind.is_keyed else "/"
+    attributes = {
+        "rpc.service": target.service,
+        "rpc.method": target.handler,
+        "restate.invocation.id": id_text(span.invocation),
+        "restate.invocation.target": str(target),
+        **span.attributes,
+    }
+    return ReadableSpan(
+        f"{span.step.value} {target.service}{between}{target.handler}",
+        context,
+        parent=None if links else cause,
+        resource=resource,
+        attributes=_shortened(attributes),
+        events=[Event(name, _shortened(told), at * _NS_PER_MS) for name, at, told in span.events],
+        links=links,
+        kind=_KINDS.get(span.step, api.SpanKind.INTERNAL),
+        status=_status(span),
+        start_time=span.began_ms * _NS_PER_MS,
+        end_time=max(span.began_ms, span.ended_ms) * _NS_PER_MS,  # they may be of two clocks
+        instrumentation_scope=_SCOPE,
+    )
+
+
+def _context(context: SpanContext) -> api.SpanContext:
+    ids = int(context.trace_id, 16), int(context.span_id, 16)
+    return api.SpanContext(*ids, is_remote=True, trace_flags=api.TraceFlags(context.is_sampled))
+
+
+def _status(span: Span) -> api.Status:
+    if span.error is not None:
+        return api.Status(api.StatusCode.ERROR, span.error[:TEXT_CHARACTERS_MAX])
+    return api.Status(api.StatusCode.OK if span.is_ok else api.StatusCode.UNSET)
+
+
+def _shortened(attributes: Attributes) -> Attributes:
+    return {
+        name: value[:TEXT_CHARACTERS_MAX] if isinstance(value, str) else value
+        for name, value in attributes.items()
+    }

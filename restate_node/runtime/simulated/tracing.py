@@ -1,0 +1,23 @@
+"""A `Tracer` that keeps its spans in memory."""
+
+from __future__ import annotations
+
+from restate_node.runtime.tracing import Span
+from restate_node.types.trace_context import SpanContext
+
+
+class SimTracer:
+    """Samples as OpenTelemetry does by default: all traces, unless the client says no."""
+
+    def __init__(self) -> None:
+        self.spans: list[Span] = []
+
+    def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
+        return parent is None or parent.is_sampled
+
+    def export(self, span: Span) -> None:
+        if span.context.is_sampled:
+            self.spans.append(span)
+
+    async def close(self) -> None:
+        """All spans are delivered already."""
