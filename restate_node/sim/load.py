@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from random import Random
 from typing import Final
@@ -44,6 +44,8 @@ class Load:
     meddling_probability: float = 0.0
     """That a node's operator cancels, kills, pauses, resumes or purges some invocation, at each
     turn of a client."""
+    limits_seed: int | None = None
+    """Of rules, and of calls in scopes. None: the run has neither."""
     has_large_values: bool = False
     """Nearly all values of handlers count as large, and are deleted soon without holders."""
 
@@ -59,6 +61,7 @@ class Load:
 
 
 LOAD_PROBABILITY: Final = 0.6
+LIMITS_PROBABILITY: Final = 0.35
 
 
 def choose_load(rng: Random) -> Load | None:
@@ -78,6 +81,13 @@ def choose_load(rng: Random) -> Load | None:
         meddling_probability=rng.choice((0.0, 0.0, 0.1, 0.4)),
         has_large_values=rng.random() < 0.3,
     )
+
+
+def with_limits(load: Load | None, rng: Random) -> Load | None:
+    """Some runs with invocations also have flow control."""
+    if load is None or rng.random() >= LIMITS_PROBABILITY:
+        return load
+    return replace(load, limits_seed=rng.getrandbits(32))
 
 
 def _services(rng: Random) -> SimServiceOptions:

@@ -37,7 +37,7 @@ from restate_node.sim.history import (
 from restate_node.sim.history_cluster import QuietBegan, QuietEnded, StrainBegan, StrainEnded
 from restate_node.sim.history_invocations import InvocationAnswered
 from restate_node.sim.injection import carry_out
-from restate_node.sim.load import choose_load
+from restate_node.sim.load import choose_load, with_limits
 from restate_node.sim.mutant import known_mutants
 from restate_node.sim.nemesis import Fault, plan_all
 from restate_node.sim.nemesis_strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
@@ -45,6 +45,7 @@ from restate_node.sim.operating.console import Console
 from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
 from restate_node.sim.probes import dump_state, probes
+from restate_node.sim.probes_flow import FlowProbe
 from restate_node.sim.probes_invocations import JournalProbe
 from restate_node.sim.probes_schedules import schedule_probe
 from restate_node.sim.recorder import Recorder
@@ -185,6 +186,8 @@ class SimulatedRun:
         pace += self.stage.load.substitutions() if self.stage.load else []
         journals = JournalProbe(self.recorder).substitutions() if self.stage.load else []
         journals += [schedule_probe(self.recorder)] if self.scenario.has_schedules else []
+        if self.stage.load and self.stage.load.limits_seed is not None:
+            journals += FlowProbe(self.recorder).substitutions()
         return [*probes(self.recorder), *journals, *self.ambush.substitutions(), *pace]
 
     async def main(self) -> None:
@@ -369,7 +372,9 @@ def _scenario(streams: Streams) -> Scenario:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
     if streams.stream("schedules").random() < schedules.PROBABILITY:
         scenario = replace(scenario, has_schedules=True)
-    return replace(scenario, load=choose_load(streams.stream("load")))
+    return replace(
+        scenario, load=with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
+    )
 
 
 def _setting(streams: Streams) -> WorldOptions:

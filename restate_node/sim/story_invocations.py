@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from restate_node.sim.history import Event
+from restate_node.sim.history_flow import RuleApplied, StandingChanged
 from restate_node.sim.history_invocations import (
     ControlOrdered,
     ControlSaid,
@@ -91,6 +92,13 @@ def _of_a_replica(event: Event) -> Told | None:
             where = f"partition {event.partition}, LSN {event.lsn}"
             what = f"{event.invocation} is {event.stage.lower()}, run {event.run}"
             return event.node, "stage", f"{where}: {what} {event.outcome[:TEXT_MAX]}".rstrip()
+        case RuleApplied():
+            limits = f"{event.concurrency} at once, {event.per_second} a second"
+            what = f"{event.pattern}: {limits if event.exists else 'deleted'}"
+            return f"partition {event.partition}", "rule", what
+        case StandingChanged():
+            what = f"{event.invocation} in {'/'.join(event.path)} {event.standing}"
+            return f"partition {event.partition}", "queue", what
         case ObjectWritten():
             where = f"partition {event.partition}, LSN {event.lsn}"
             return event.node, "object", f"{where}: {event.object} by {event.writer}"

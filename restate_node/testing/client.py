@@ -23,7 +23,10 @@ import msgspec
 
 from restate_node.cluster.metadata_client import MetadataUnavailable
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
+from restate_node.protocol.rule_book import DeleteRule, PutRule
+from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.testing.errors import (
@@ -62,6 +65,7 @@ from restate_node.types.invocations import (
 from restate_node.types.invocations import Invocation as Submission
 from restate_node.types.journal import Entry, SignalIndex
 from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.rules import Period
 from restate_node.types.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.targets import TargetKind
@@ -161,6 +165,27 @@ class Client:
     async def reject_awakeable(self, id: str, reason: str) -> None:
         """Complete an awakeable with an error."""
         await self._notify(id, Failure(REJECTED_CODE, reason))
+
+    # ------------------------------------------------------------ flow control
+
+    async def set_rule(
+        self,
+        pattern: str,
+        *,
+        concurrency: int | None = None,
+        rate: int | None = None,
+        per: Period = "second",
+        burst: int = 1,
+    ) -> None:
+        """Create or replace a rule. Raises NotPossible for a malformed pattern or limit."""
+        rated = None if rate is None else {"count": rate, "per": per, "burst": burst}
+        put = _checked(PutRule, pattern=pattern, limits={"concurrency": concurrency, "rate": rated})
+        await self._ask(lambda node: _flow(node).put([put]))
+
+    async def delete_rule(self, pattern: str) -> None:
+        """Delete a rule, if it exists."""
+        delete = _checked(DeleteRule, pattern=pattern)
+        await self._ask(lambda node: _flow(node).delete([delete]))
 
     # ------------------------------------------------------------ inspection
 
@@ -345,6 +370,13 @@ class Invocation:
             raise NotFound(f"no such invocation: {self.id}")
         return _status(rows[0])
 
+    async def waits_for(self) -> str | None:
+        """What holds it back, as in the SQL column `waits_for`. Raises NotFound."""
+        key = partition_key_of_id(self.raw_id)
+        for row in await self.client.rows(sql.SYS_VQUEUES, key, invocation=self.raw_id):
+            return row["waits_for"]
+        raise NotFound(f"no such invocation: {self.id}")
+
     async def journal(self) -> list[dict[str, Any]]:
         """The journal so far, as rows of `sys_journal`."""
         key = partition_key_of_id(self.raw_id)
@@ -419,6 +451,17 @@ def _calls(node: Node) -> PartitionCalls:
 
 def _invocations(node: Node) -> InvocationClient:
     return InvocationClient(_calls(node), node.clock, node.ports.stream())
+
+
+def _flow(node: Node) -> FlowControl:
+    return FlowControl(RuleStore(node.client), node.cache, _calls(node), node.clock)
+
+
+def _checked(shape: type[Reply], **fields: object) -> Reply:
+    try:
+        return msgspec.convert(fields, shape)
+    except msgspec.ValidationError as error:
+        raise NotPossible(str(error)) from None
 
 
 def _controls(node: Node) -> InvocationControl:

@@ -37,6 +37,7 @@ from restate_node.sim.mutant import Mutant
 from restate_node.sim.mutants.control import CONTROL_MUTANTS
 from restate_node.sim.mutants.forming import FORMING_MUTANTS
 from restate_node.sim.mutants.invocations import INVOCATION_MUTANTS
+from restate_node.sim.mutants.limits import LIMIT_MUTANTS
 from restate_node.sim.mutants.operators import OPERATOR_MUTANTS
 from restate_node.sim.mutants.schedules import SCHEDULE_MUTANTS
 from restate_node.sim.mutants.storage import STORAGE_MUTANTS
@@ -233,6 +234,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
         *CONTROL_MUTANTS,
         *FORMING_MUTANTS,
         *INVOCATION_MUTANTS,
+        *LIMIT_MUTANTS,
         *OPERATOR_MUTANTS,
         *SCHEDULE_MUTANTS,
         *STRAIN_MUTANTS,

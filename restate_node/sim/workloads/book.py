@@ -36,6 +36,8 @@ class Wish:
     """If True, one request submits the call and waits for its outcome. Otherwise the client only
     submits it, and asks for the outcome later.
     """
+    scope: str | None = None
+    limit_key: str | None = None
 
 
 @dataclass(slots=True)

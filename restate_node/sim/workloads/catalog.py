@@ -7,6 +7,7 @@ from typing import Final
 from restate_node.sim.workloads import (
     chain_watch,
     invocations,
+    limits,
     log_appends,
     log_reads,
     log_tails,
@@ -35,6 +36,7 @@ INVOKING: Final[tuple[Client, ...]] = (
     registration.CLIENT,
     invocations.CLIENT,
     meddling.CLIENT,
+    limits.CLIENT,
     register_patches.CLIENT,
 )
 """Clients in runs with invocations."""

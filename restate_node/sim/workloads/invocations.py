@@ -121,6 +121,8 @@ class Caller:
             wish.argument.encode(),
             idempotency_key=wish.idempotency_key,
             delay_ms=wish.delay_ms,
+            scope=wish.scope,
+            limit_key=wish.limit_key,
         )
         invocation = self._client.invocation(request)
         if invocation.start_at_ms is not None:
