@@ -153,6 +153,15 @@ GOOD: dict[str, list[list[Event]]] = {
     ],
     "H1": [
         behind(Progress(21.0, "n1#1", 0, 8, 9, True)),
+        [
+            *looks(8, leads=True)[:6],
+            Progress(15.5, "n3#1", 0, 2, 9, False),  # removed, and added again at 20.4
+            *looks(8, leads=True)[6:],
+            PatchAcknowledged(11.0, "n2#1", 0, 8),
+            WELL,
+            Progress(20.4, "n3#1", 0, 2, 9, False),
+            Progress(21.0, "n3#1", 0, 8, 9, False),
+        ],
         [*looks(8, leads=True), PatchAcknowledged(11.0, "n2#1", 0, 8), WELL],
         [*looks(8, leads=True), PatchAcknowledged(19.0, "n2#1", 0, 9), WELL],
         [*looks(8, leads=False), StatusSaid(20.0, healthy=False)],

@@ -10,7 +10,7 @@ the operator sees it. Each answer is published at once: a node that hangs must n
 of others by its timeout.
 
 Invariants: every member is either alive or dead after the first round; a node that was removed is
-gone after the next; `settled` returns only once all members were asked.
+gone after the next; `settled` shows no node as alive because of an outdated answer.
 
 Driven by its own task; read by the controller and by `restatectl status`.
 """
@@ -21,6 +21,7 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from math import inf
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
@@ -99,8 +100,10 @@ class ClusterStateCollector:
         self._fabric = fabric
         self._clock = clock
         self._interval_s = interval_ms / 1000
+        self._round_s_max = self._interval_s + POLL_TIMEOUT_S
         self._hurried = Watch(None)
-        self._complete = asyncio.Event()
+        self._asked_at = Watch(-inf)
+        """When the last complete round began, in monotonic time."""
         self.state: Watch[ClusterState] = Watch(ClusterState())
 
     def start(self, tasks: TaskCenter) -> None:
@@ -112,13 +115,17 @@ class ClusterStateCollector:
         self._hurried.touch()
 
     async def settled(self) -> ClusterState:
-        """The state, once every member was asked; after `SETTLED_WAIT_S` in any case.
+        """The state, once every member was asked recently; after `SETTLED_WAIT_S` in any case. A
+        node that has just started, or whose process was paused, first has to complete a round.
 
         The answer of a process that has ended is left out, even if no round has noticed its end
         yet: after a restart of a node, an operator must not see the processors of the former
         process.
         """
-        await wait_at_most(SETTLED_WAIT_S, self._complete.wait())
+        recently = self._clock.monotonic() - self._round_s_max
+        if self._asked_at.value < recently:
+            self.hurry()
+            await wait_at_most(SETTLED_WAIT_S, self._asked_at.until(lambda at: at >= recently))
         state = self.state.value
         present = {node: self._present(node, entry) for node, entry in state.nodes.items()}
         return replace(state, nodes=MappingProxyType(present))
@@ -128,7 +135,9 @@ class ClusterStateCollector:
             return entry
         member = self._metadata.nodes.value.node(node)
         is_over = self._liveness.state_of(node) in (Believed.DEAD, Believed.FAILING_OVER)
-        if is_over or (member is not None and member.current_generation != entry.node):
+        is_replaced = member is not None and member.current_generation != entry.node
+        age_s = self._clock.monotonic() - self._asked_at.value
+        if is_over or is_replaced or age_s > self._round_s_max + SETTLED_WAIT_S:
             return DeadNode(self._last_seen(node))
         return entry
 
@@ -147,11 +156,11 @@ class ClusterStateCollector:
                     await asyncio.sleep(DEBOUNCE_S)
 
     async def _round(self) -> None:
-        members = self._metadata.nodes.value.members()
+        members, began = self._metadata.nodes.value.members(), self._clock.monotonic()
         self._keep_only({member.id for member in members})
         await asyncio.gather(*(self._poll(member) for member in members))
         if members:
-            self._complete.set()
+            self._asked_at.set(began)
 
     async def _poll(self, member: Node) -> None:
         if self._liveness.state_of(member.id) is Believed.DEAD:

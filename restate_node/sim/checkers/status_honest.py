@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history import EpochBegan, History, PatchAcknowledged, Progress
@@ -61,8 +62,8 @@ def _behind(
     recent: list[Progress],
     later: list[Progress],
 ) -> Iterator[str]:
-    """A replica without `later` observations had been removed: the partition had moved away from
-    it.
+    """A replica without `later` observations, or with a gap between them, had been removed: the
+    partition had moved away from it.
     """
     stayed = {(seen.partition, seen.node) for seen in later}
     owed: dict[int, int] = {}
@@ -70,16 +71,14 @@ def _behind(
         if ack.at < said.at - STALE_SECONDS:
             owed[ack.partition] = max(ack.lsn, owed.get(ack.partition, 0))
     best: dict[tuple[int, str], int] = {}
-    watched: dict[tuple[int, str], tuple[float, float]] = {}
+    watched: dict[tuple[int, str], list[float]] = {}
     for seen in recent:
         replica = (seen.partition, seen.node)
         best[replica] = max(seen.applied, best.get(replica, 0))
-        watched[replica] = (watched.get(replica, (seen.at, 0))[0], seen.at)
+        watched.setdefault(replica, []).append(seen.at)
     for (partition, node), applied in sorted(best.items()):
-        first, last = watched[partition, node]
-        all_the_time = (
-            first < said.at - STALE_SECONDS + SEEN_SECONDS < said.at - SEEN_SECONDS < last
-        )
+        times = (said.at - STALE_SECONDS, *watched[partition, node], said.at)
+        all_the_time = all(after - before < SEEN_SECONDS for before, after in pairwise(times))
         is_behind = (partition, node) in stayed and applied < owed.get(partition, 0)
         if is_behind and all_the_time:
             yield (

@@ -131,6 +131,32 @@ def test_what_a_former_life_said_is_not_the_present() -> None:
     simulate(2, scenario)
 
 
+def test_a_paused_node_does_not_report_the_past() -> None:
+    """Goal: the status is recent. Method: a node dies while the admin node is paused; read the
+    state before the collector runs again.
+    """
+
+    async def scenario(loop: SimLoop) -> None:
+        world = World(loop)
+        first, second = world.start(1), world.start(2)
+        answering(first)
+        answering(second)
+
+        async def start() -> ClusterStateCollector:
+            return collector(world, first, HandLiveness(life(1), life(2)))
+
+        made = await loop.spawn(first.incarnation, start())
+        assert len((await made.settled()).alive()) == 2
+        loop.pause(first.incarnation)
+        world.kill(2)
+        await asyncio.sleep(10)
+        assert (await made.settled()).alive() == ()
+        loop.resume(first.incarnation)
+        assert [entry.node for entry in (await made.settled()).alive()] == [life(1)]
+
+    simulate(2, scenario)
+
+
 def test_silent_node_does_not_hold_back_the_others() -> None:
     """Goal: answers are published as they come. Method: one node never answers; the other's
     processor shows long before the timeout.
