@@ -41,6 +41,7 @@ from restate_node.protocol.log.server_repair import (
     open_segments,
     unrepairable,
 )
+from restate_node.runtime.tasks import task_group
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
 from restate_node.types.log_messages import TrimLoglet
 from restate_node.types.logs import Logs, ReplicatedSegment
@@ -228,7 +229,7 @@ class ServerRepair:
         progress.loglets_total += len(work)
         progress.records_total += sum(one.end - OLDEST_OFFSET for one in work)
         queue = iter(work)
-        async with asyncio.TaskGroup() as group:
+        async with task_group() as group:
             for _ in range(LOGLETS_AT_ONCE_MAX):
                 group.create_task(self._take_from(queue))
 

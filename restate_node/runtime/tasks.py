@@ -15,7 +15,9 @@ that ignores its cancellation beyond the remaining time is abandoned and reporte
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import sys
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
@@ -155,6 +157,25 @@ class TaskCenter:
             self.request_shutdown(f"task {task.get_name()} failed with {what}", error, number)
         else:
             logger.warning("task failed", task=task.get_name(), error=str(error), exc_info=error)
+
+
+@asynccontextmanager
+async def task_group() -> AsyncGenerator[asyncio.TaskGroup]:
+    """A task group for a task that continues after the group has failed.
+
+    Before Python 3.13, a failed group may leave its parent marked as cancelled. In Python 3.11.2,
+    which Debian 12 has, the parent's next timeout then cancels it.
+    """
+    parent = asyncio.current_task()
+    assert parent is not None
+    marks = parent.cancelling()
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except ExceptionGroup:
+        if sys.version_info < (3, 13) and parent.cancelling() > marks:
+            parent.uncancel()
+        raise
 
 
 def _prepare(stage: int, before_stage: Callable[[int], None]) -> None:

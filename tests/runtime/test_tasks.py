@@ -7,7 +7,13 @@ import asyncio
 import pytest
 
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.tasks import STAGE_SECONDS_MIN, OnFailure, TaskCenter, TaskKind
+from restate_node.runtime.tasks import (
+    STAGE_SECONDS_MIN,
+    OnFailure,
+    TaskCenter,
+    TaskKind,
+    task_group,
+)
 
 
 async def forever(ended: list[str], name: str) -> None:
@@ -154,3 +160,18 @@ def test_the_number_of_tasks_is_bounded() -> None:
         assert [task.cancelled() for task in tasks] == [False, False, True, True]
 
     simulate(1, main)
+
+
+async def test_a_task_continues_after_its_group_has_failed() -> None:
+    """Goal: later timeouts of the task are timeouts. Method: a child fails while it waits."""
+
+    async def fail() -> None:
+        raise ValueError
+
+    with pytest.raises(ExceptionGroup):
+        async with task_group() as group:
+            group.create_task(fail())
+    assert asyncio.current_task().cancelling() == 0
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await asyncio.Event().wait()

@@ -85,7 +85,7 @@ def _in_order(tree: ast.AST) -> set[str]:
         ast.unparse(node.optional_vars)
         for node in ast.walk(tree)
         if isinstance(node, ast.withitem) and node.optional_vars is not None
-        if ast.unparse(node.context_expr) == "asyncio.TaskGroup()"
+        if ast.unparse(node.context_expr) in ("asyncio.TaskGroup()", "task_group()")
     }
 
 

@@ -34,6 +34,7 @@ from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.replay import Replay
 from restate_node.roles.worker.snapshots import SNAPSHOT_FAILURES, PartitionSnapshots
 from restate_node.runtime.ports import StoreError, StoreFull
+from restate_node.runtime.tasks import task_group
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import NewerFormat
@@ -93,7 +94,7 @@ class ProcessorLife:
     async def run(self) -> None:
         """Until cancelled or the first failure; raises what failed, in an ExceptionGroup."""
         try:
-            async with asyncio.TaskGroup() as group:
+            async with task_group() as group:
                 group.create_task(self.replay.run())
                 group.create_task(self.replay.find_target())
                 group.create_task(self.replay.keep_flushed())

@@ -15,7 +15,6 @@ Driven by `roles.worker.snapshot_repository`.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
@@ -31,6 +30,7 @@ from restate_node.runtime.ports import (
     Pieces,
     Write,
 )
+from restate_node.runtime.tasks import task_group
 from restate_node.types.snapshots import SnapshotFile
 
 TRANSFERS_MAX: Final = 8
@@ -248,7 +248,7 @@ async def _side_by_side(items: Sequence[Item], work: Callable[[Item], Awaitable[
             await work(item)
 
     try:
-        async with asyncio.TaskGroup() as group:
+        async with task_group() as group:
             for _ in range(min(TRANSFERS_MAX, len(items))):
                 group.create_task(worker())
     except BaseExceptionGroup as failures:

@@ -53,6 +53,7 @@ from restate_node.runtime.ports import (
 from restate_node.runtime.real.objects.s3_client import Call, Client, S3Client
 from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.runtime.real.threads import finish_in_thread
+from restate_node.runtime.tasks import task_group
 from restate_node.types.options import SnapshotOptions
 
 logger = structlog.get_logger(__name__)
@@ -256,7 +257,7 @@ class S3Objects:
             sending.add_done_callback(lambda _: self._parts.release())
 
         try:
-            async with asyncio.TaskGroup() as group:
+            async with task_group() as group:
                 begin(group, 1)
                 for number in range(2, PARTS_OF_AN_OBJECT_MAX + 1):
                     if source.ended:
