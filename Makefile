@@ -1,8 +1,12 @@
-# Everything happens in .venv, made on first use with python3 (make PYTHON=python3.12 takes another).
+# Everything happens in .venv, made on first use (make PYTHON=python3.12 chooses its interpreter).
 # Installing again happens only when pyproject.toml has changed. It compiles, too: where Python may
 # not write what it compiles (PYTHONDONTWRITEBYTECODE), each start would do that again.
 
-PYTHON ?= python3
+# By default, the first supported Python that was built with PGO: it is faster. Otherwise python3.
+IS_FAST := import ensurepip, sys, restate_node; \
+    assert (3, 11) <= sys.version_info < (3, 15) and restate_node.is_python_optimized()
+PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11 /usr/bin/python3; \
+    do $$python -B -c '$(IS_FAST)' 2> /dev/null && echo $$python && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 BASE_DIR ?= cluster-data

@@ -21,5 +21,6 @@ def unpack_release(directory: Path, commit: str = RELEASE) -> Path:
         f"{commit} is not in this clone: run `git fetch --unshallow`\n{packed.stderr.decode()}"
     )
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extractall(directory, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(directory)
     return directory

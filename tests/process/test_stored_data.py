@@ -33,7 +33,8 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProce
     """A node of this release on a copy of the directory."""
     clean_environment()
     with tarfile.open(STORED / f"{request.param}.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(tmp_path)
     keys = ['cluster-name = "data-v1"', "default-num-partitions = 4"]
     node = NodeProcess(tmp_path, "n1", keys)
     try:
