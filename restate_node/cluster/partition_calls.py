@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from itertools import cycle
 from typing import Final, Protocol, TypeVar
 
 import msgspec
@@ -25,6 +26,7 @@ import msgspec
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.disk_space import disks_blocking_partition
+from restate_node.protocol.sticky_keys import Distance
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.fabric import RpcCode, RpcFailure
@@ -89,6 +91,7 @@ class PartitionCalls:
         self._fabric = fabric
         self._patience = patience or CallPatience()
         self._rounds: dict[_Round, None] = {}
+        self._jitter = cycle(step * 97 % 256 for step in range(256))
         self.pausing_count = 0
         """Calls that wait before their next attempt, because no leader has accepted them."""
 
@@ -99,6 +102,14 @@ class PartitionCalls:
     @property
     def waiting_count(self) -> int:
         return len(self._rounds)
+
+    def distance(self, partition_key: int) -> Distance:
+        """How far away the leader for a key is."""
+        partition = self._metadata.partition_table.value.partition_of(partition_key)
+        leader = None if partition is None else self._leader_of(partition.id)
+        if leader is None or self.no_room(partition_key):
+            return Distance.UNAVAILABLE
+        return Distance.LOCAL if leader == self._metadata.me else Distance.REMOTE
 
     def no_room(self, partition_key: int) -> str | None:
         """Why the partition takes no new work; None if it does. A leader whose disk is full leads
@@ -142,7 +153,7 @@ class PartitionCalls:
                 tries.failed(_nobody(partition and partition.id))
             else:
                 place = _Round(partition.id, leader)
-                timeout_s = self._round_s(partition_key) if waits else patience.answer_s
+                timeout_s = self._round_s() if waits else patience.answer_s
                 reply = await self._round(place, request(partition.id), timeout_s)
                 if isinstance(reply, reply_type):
                     return reply
@@ -160,11 +171,11 @@ class PartitionCalls:
             finally:
                 self.pausing_count -= 1
 
-    def _round_s(self, partition_key: int) -> float:
-        """Thousands of calls may begin in the same moment. Their keys decide when each of them
-        sends its request again, so that they do not hold the loop together a second time.
+    def _round_s(self) -> float:
+        """Thousands of calls may begin in the same moment. Their rounds differ in length, so that
+        they do not hold the loop together a second time.
         """
-        return self._patience.round_s * (0.75 + (partition_key & 0xFF) / 512)
+        return self._patience.round_s * (0.75 + next(self._jitter) / 512)
 
     async def _round(
         self, place: _Round, request: msgspec.Struct, timeout_s: float

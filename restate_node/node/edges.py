@@ -183,6 +183,7 @@ def ingress_api(node: Node) -> Ingress:
         node.clock,
         node.ports.stream(),
         node.record_limit.cluster_format,
+        node.options.worker.invoker.concurrent_invocations_limit,
     )
     configured_bytes = node.options.ingress.request_size_limit_bytes
 

@@ -19,6 +19,7 @@ from typing import Final, Protocol, TypeVar
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.protocol.sticky_keys import StickyKeys
 from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
@@ -48,7 +49,6 @@ from restate_node.types.large_values import (
     Piece,
     new_reference,
 )
-from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.types.processor_messages import Proposed
 from restate_node.types.records import RECORD_BYTES_MAX
 from restate_node.types.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
@@ -94,10 +94,13 @@ class InvocationClient:
         clock: Clock,
         rng: random.Random,
         cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT,
+        concurrency_limit: int = 1,
     ) -> None:
+        """`concurrency_limit` is the number of invocations that a partition runs at a time."""
         self._calls = calls
         self._clock = clock
         self._rng = rng
+        self._keys = StickyKeys(calls.distance, rng, concurrency_limit)
         self._cluster_format = cluster_format
 
     @property
@@ -265,8 +268,9 @@ class InvocationClient:
         known = known_id(target, idempotency_key)
         if known is not None:
             return known
-        bucket = self._rng.randrange(SERVICE_BUCKETS)
-        return raw_id(target.partition_key(None, bucket), self._rng.getrandbits(_UUID_BITS))
+        is_bound = target.kind.is_keyed or target.scope is not None
+        key = target.partition_key(None, 0) if is_bound else self._keys.next(target.service)
+        return raw_id(key, self._rng.getrandbits(_UUID_BITS))
 
 
 def known_id(target: Target, idempotency_key: str | None) -> RawInvocationId | None:

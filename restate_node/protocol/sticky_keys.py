@@ -1,0 +1,66 @@
+"""Chooses the partition key of a call that may run on any partition: one without key, scope and
+idempotency key.
+
+A node prefers a partition that it leads, which saves a network hop. It then sends a series of calls
+there before it chooses again, as the sticky partitioner of a Kafka producer does. Concurrent calls
+therefore share appends, syncs and transactions, however many partitions there are. Over time, all
+partitions of the node get the same share.
+
+Driven by `roles.http_ingress.submission`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from random import Random
+from typing import Final
+
+from restate_node.types.partition_keys import SERVICE_BUCKETS, partition_key_of_bucket
+
+SERIES_PER_LIMIT: Final = 16
+"""A partition runs a limited number of invocations at a time. A series is this many times shorter,
+so that slow calls do not wait on one partition while others are idle.
+"""
+DRAWS_MAX: Final = 32
+
+
+class Distance(IntEnum):
+    """How far away the leader of a partition is."""
+
+    LOCAL = 0
+    REMOTE = 1
+    UNAVAILABLE = 2
+    """The partition has no leader, or takes no new work."""
+
+
+class StickyKeys:
+    """The current partition key of each service."""
+
+    def __init__(
+        self, distance: Callable[[int], Distance], rng: Random, concurrency_limit: int
+    ) -> None:
+        self._series_calls = max(1, concurrency_limit // SERIES_PER_LIMIT)
+        self._distance = distance
+        self._rng = rng
+        self._chosen: dict[str, tuple[Distance, int]] = {}
+        self._calls = 0
+
+    def next(self, service: str) -> int:
+        """The key for the next call. A series ends early if its leader moves away."""
+        if self._calls % self._series_calls == 0:
+            self._chosen.clear()
+        self._calls += 1
+        distance, key = self._chosen.get(service, (Distance.UNAVAILABLE, 0))
+        if distance is Distance.UNAVAILABLE or self._distance(key) > distance:
+            _, key = self._chosen[service] = self._nearest(service)
+        return key
+
+    def _nearest(self, service: str) -> tuple[Distance, int]:
+        drawn: dict[Distance, int] = {}
+        for _ in range(DRAWS_MAX):
+            key = partition_key_of_bucket(service, self._rng.randrange(SERVICE_BUCKETS))
+            drawn[self._distance(key)] = key
+            if Distance.LOCAL in drawn:
+                break
+        return min(drawn.items())

@@ -1,0 +1,49 @@
+"""The choice of a partition for calls without a key."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from restate_node.protocol.sticky_keys import SERIES_PER_LIMIT, Distance, StickyKeys
+
+LOCAL, REMOTE, UNAVAILABLE = Distance
+SERIES_CALLS = 10
+
+
+def keys_over(partitions: list[Distance]) -> StickyKeys:
+    return StickyKeys(
+        lambda key: partitions[key % len(partitions)], Random(1), SERIES_CALLS * SERIES_PER_LIMIT
+    )
+
+
+@pytest.mark.parametrize(
+    ("partitions", "used"),
+    [
+        ([LOCAL, LOCAL, LOCAL], {0, 1, 2}),
+        ([REMOTE, LOCAL, UNAVAILABLE], {1}),
+        ([REMOTE, UNAVAILABLE, REMOTE], {0, 2}),
+    ],
+)
+def test_the_nearest_partitions_share_the_series(partitions, used) -> None:
+    """Goal: few hops, large batches and an even load. Method: count the partitions of 90 series."""
+    keys, counts = keys_over(partitions), Counter()
+    for _ in range(90):
+        (key,) = {keys.next("Greeter") for _ in range(SERIES_CALLS)}
+        counts[key % 3] += 1
+    assert set(counts) == used
+    assert max(counts.values()) < 2 * min(counts.values())
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [(LOCAL, REMOTE), (REMOTE, UNAVAILABLE), (UNAVAILABLE, UNAVAILABLE)]
+)
+def test_calls_do_not_stay_with_a_lost_leader(before, after) -> None:
+    """Goal: no call waits while another partition is ready. Method: move leaders in a series."""
+    partitions = [before, before]
+    keys = keys_over(partitions)
+    first = keys.next("Greeter") % 2
+    partitions[first], partitions[1 - first] = after, LOCAL
+    assert keys.next("Greeter") % 2 != first
