@@ -11,7 +11,8 @@ HOST: Final = "127.0.0.1"
 class Caller:
     """One request at a time. Errors are those of asyncio's streams; close it after one."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, host: str = HOST) -> None:
+        self._host = host
         self._port = port
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
@@ -19,7 +20,7 @@ class Caller:
     async def post(self, path: str, body: bytes = b"") -> tuple[int, bytes]:
         """Status and body of the answer, which has to tell its length."""
         if self._writer is None or self._reader is None:
-            self._reader, self._writer = await asyncio.open_connection(HOST, self._port)
+            self._reader, self._writer = await asyncio.open_connection(self._host, self._port)
         kind = "content-type: application/json\r\n" if body else ""
         head = f"POST {path} HTTP/1.1\r\nhost: {HOST}\r\n{kind}content-length: {len(body)}\r\n\r\n"
         self._writer.write(head.encode() + body)

@@ -51,7 +51,9 @@ class _Axis:
         return [10**power for power in range(self.low, self.high + 1)]
 
 
-def draw(points: Sequence[Point], note: str) -> str:
+def draw(
+    points: Sequence[Point], note: str, counted: str = "Records", in_flight: str = "appends"
+) -> str:
     """An SVG document; ValueError when there is nothing to draw."""
     drawn = [point for point in points if point.in_flight > 0 and point.records_per_s >= 1]
     if not drawn:
@@ -62,16 +64,16 @@ def draw(points: Sequence[Point], note: str) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img">',
         f"<style>{STYLE}</style>",
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#ffffff"/>',
-        _text(LEFT, 26, "Records per second over appends in flight", "title"),
+        _text(LEFT, 26, f"{counted} per second over {in_flight} in flight", "title"),
         _text(LEFT, 46, note, "note"),
-        *_grid(across, up),
+        *_grid(across, up, in_flight),
         *_line(drawn, across, up),
         "</svg>",
     ]
     return "\n".join(parts) + "\n"
 
 
-def _grid(across: _Axis, up: _Axis) -> list[str]:
+def _grid(across: _Axis, up: _Axis, in_flight: str) -> list[str]:
     parts: list[str] = []
     for value in across.decades:
         x = across.at(value)
@@ -82,7 +84,7 @@ def _grid(across: _Axis, up: _Axis) -> list[str]:
         parts.append(_rule(LEFT, y, WIDTH - RIGHT, y))
         parts.append(_text(LEFT - 8, y + 4, f"{value:,}", anchor="end"))
     middle = (LEFT + WIDTH - RIGHT) / 2
-    parts.append(_text(middle, HEIGHT - 16, "appends in flight", "note", "middle"))
+    parts.append(_text(middle, HEIGHT - 16, f"{in_flight} in flight", "note", "middle"))
     return parts
 
 

@@ -24,9 +24,14 @@ def free_ports(count: int) -> list[int]:
 
 def start(arguments: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
     """Start a Python module of this installation; what it prints goes to `log`."""
+    return start_program([sys.executable, *arguments], log)
+
+
+def start_program(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+    """Start any program; what it prints goes to `log`."""
     with log.open("ab") as output:
         return subprocess.Popen(
-            [sys.executable, *arguments],
+            command,
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=subprocess.STDOUT,

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import subprocess
-from collections.abc import AsyncIterator, Iterable
+import sys
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from time import monotonic, perf_counter
@@ -21,13 +22,17 @@ REPLICATION: Final = 2
 PARTITIONS: Final = 24
 READY_WITHIN_S: Final = 120.0
 PAUSE_S: Final = 0.02
+OUR_SERVER: Final = (sys.executable, "-m", "restate_node.node")
 NAP: Final = f"/{SERVICE}/nap"
 
 
 class ThreeNodes:
     """Started and stopped together. A benchmark may ask for fewer than three."""
 
-    def __init__(self, directory: Path, count: int = 3, partitions: int = PARTITIONS) -> None:
+    def __init__(
+        self, directory: Path, count: int, partitions: int, command: Sequence[str]
+    ) -> None:
+        self._command = command
         self.places = places(processes.free_ports(3 * count))
         self._directory = directory
         self._files = [
@@ -41,9 +46,9 @@ class ThreeNodes:
         return [child.pid for child in self._children]
 
     def start(self) -> None:
-        """All three, without waiting."""
+        """Start all nodes, without waiting."""
         self._children = [
-            processes.start(["-m", "restate_node.node", "--config", str(file)], self._log(place))
+            processes.start_program([*self._command, "--config-file", str(file)], self._log(place))
             for file, place in zip(self._files, self.places, strict=True)
         ]
 
@@ -95,11 +100,14 @@ class ThreeNodes:
 
 @asynccontextmanager
 async def three_nodes(
-    directory: Path, count: int = 3, partitions: int = PARTITIONS
+    directory: Path,
+    count: int = 3,
+    partitions: int = PARTITIONS,
+    command: Sequence[str] = OUR_SERVER,
 ) -> AsyncIterator[ThreeNodes]:
     """A cluster that has answered its first call, for as long as the context lasts."""
     (port,) = processes.free_ports(1)
-    nodes = ThreeNodes(directory, count, partitions)
+    nodes = ThreeNodes(directory, count, partitions, command)
     async with sleeping_service(port) as uri:
         nodes.start()
         try:

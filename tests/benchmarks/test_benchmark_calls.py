@@ -1,0 +1,42 @@
+"""The benchmark of durable calls."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks.call_load import CallRound
+from benchmarks.calls import Case
+from tests.process.node_processes import PROGRAMS, NodeProcess, end
+
+
+def test_ratios_compare_the_same_round() -> None:
+    """Goal: a drift of the machine does not change a ratio. Method: rounds that become slower."""
+    ours = [CallRound(rate, 1, 2, 0) for rate in (4000, 2000, 1500)]
+    theirs = [CallRound(rate, 1, 2, 0.5) for rate in (2000, 1000, 500)]
+    rows = Case(64, ours, theirs).rows()
+    rates = ["2,000 (1,500–4,000)", "1,000 (500–2,000)", "2.00 (2.00–3.00)"]
+    assert [row[2] for row in rows] == rates
+    assert [row[-1] for row in rows] == ["", "0.50 (0.50–0.50)", ""]
+
+
+@pytest.mark.process
+def test_a_running_node_beside_another_server(tmp_path: Path) -> None:
+    """Goal: the benchmark runs as its page shows. Method: one short round with all its options."""
+    node, plot = NodeProcess(tmp_path, "ours", ["default-num-partitions = 1"]), tmp_path / "a.svg"
+    command = [sys.executable, "-m", "benchmarks.calls", "--json", "--plot", plot]
+    command += ["--rounds", "1", "--seconds", "0.2", "--in-flight", "4"]
+    command += ["--running", node.ingress, node.admin, "--vs", PROGRAMS / "restate-node"]
+    try:
+        node.start().wait_ready()
+        done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    finally:
+        end([node])
+    assert done.returncode == 0, done.stderr
+    (case,) = json.loads(done.stdout)["cases"]
+    assert case["ours"][0]["calls_per_s"] > 0 and case["theirs"][0]["calls_per_s"] > 0
+    assert "Calls per second" in plot.read_text()
