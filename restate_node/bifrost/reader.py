@@ -29,7 +29,6 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.read_cursor import (
     AwaitChain,
     AwaitTail,
-    Finished,
     Gap,
     ReadCursor,
     ReadFrom,
@@ -128,7 +127,7 @@ class LogReader:
                         answer = await self._find_loglet(step.segment).read(
                             step.first, step.tail, bytes_max
                         )
-                        delivered = cursor.received(step, answer).delivered
+                        delivered = cursor.received(step, answer)
                         self._failures = 0
                         if delivered:
                             return delivered
@@ -136,8 +135,6 @@ class LogReader:
                         await self._await_tail(cursor, step)
                     case AwaitChain():
                         await self._metadata.logs.changed(self._metadata.logs.revision)
-                    case Finished():
-                        raise AssertionError("an endless reader finished")
                     case _:
                         assert_never(step)
             except LogletUnavailable as error:

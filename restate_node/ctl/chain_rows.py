@@ -18,9 +18,9 @@ from restate_node.types.logs import (
     SealMarker,
     Segment,
 )
+from restate_node.types.timestamps import HLC_EPOCH_MS
 from restate_node.wire.logs import encode_params
 
-HLC_EPOCH_MS = 1_640_995_200_000
 HLC_LOGICAL_BITS = 22
 """A hybrid timestamp is milliseconds since 2022 above a counter of so many bits."""
 

@@ -30,13 +30,8 @@ from typing import TypeAlias
 
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.protocol.leaders import AppointLeader, appointments
-from restate_node.protocol.replica_sets import (
-    ReplicaSet,
-    WantedReplicas,
-    latest_set,
-    wanted_replica_sets,
-)
-from restate_node.types.ids import PartitionId, PlainNodeId, plain_text
+from restate_node.protocol.replica_sets import WantedReplicas, latest_set, wanted_replica_sets
+from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import WorkerState
 from restate_node.types.partitions import EpochMetadata
 
@@ -131,8 +126,6 @@ def _why_reconfigure(epoch: EpochMetadata, wanted: WantedReplicas) -> str | None
         return f"replication changes from {latest.replication} to {wanted.replication}"
     if set(latest.replica_set) == set(wanted.replica_set):
         return None
-    return f"replicas move from {_names(latest.replica_set)} to {_names(wanted.replica_set)}"
-
-
-def _names(nodes: ReplicaSet) -> str:
-    return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"
+    return (
+        f"replicas move from {nodes_text(latest.replica_set)} to {nodes_text(wanted.replica_set)}"
+    )

@@ -9,20 +9,13 @@ import pytest
 from restate_node.protocol.log.read_cursor import (
     AwaitChain,
     AwaitTail,
-    Finished,
     Gap,
     ReadCursor,
     ReadFrom,
     ReadStep,
     RecordRun,
 )
-from restate_node.types.ids import (
-    GenerationalNodeId,
-    LogId,
-    PlainNodeId,
-    SegmentIndex,
-    loglet_id,
-)
+from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, loglet_id
 from restate_node.types.log_messages import LogletHeader, Records, Status, StoredRun
 from restate_node.types.logs import Chain, ReplicatedParams, ReplicatedSegment, SealMarker
 from restate_node.types.offsets import LogletOffset, Lsn
@@ -64,27 +57,22 @@ def found(first: int, offsets: range) -> RecordRun:
     return RecordRun(Lsn(first), pack([b"%d" % offset for offset in offsets]))
 
 
-STEPS: list[tuple[str, Chain, int, int | None, ReadStep]] = [
-    ("open, nothing known", Chain((FIRST,)), 1, None, AwaitTail(FIRST, LogletOffset(2))),
-    ("sealed", Chain((FIRST, SECOND)), 4, None, read(FIRST, 4, 11, True)),
-    ("sealed, up to an end", Chain((FIRST, SECOND)), 4, 6, read(FIRST, 4, 7, True)),
-    ("the next segment", Chain((FIRST, SECOND, THIRD)), 11, None, read(SECOND, 1, 11, True)),
-    ("at the seal marker", Chain((SECOND, MARKER)), 21, None, AwaitChain()),
-    ("before the seal marker", Chain((SECOND, MARKER)), 20, None, read(SECOND, 10, 11, True)),
-    ("before the head", Chain((SECOND, THIRD)), 3, None, Gap(Lsn(3), Lsn(10))),
-    ("before the head, up to an end", Chain((SECOND, THIRD)), 3, 5, Gap(Lsn(3), Lsn(5))),
-    ("past the end", Chain((FIRST,)), 4, 3, Finished()),
+STEPS: list[tuple[str, Chain, int, ReadStep]] = [
+    ("open, nothing known", Chain((FIRST,)), 1, AwaitTail(FIRST, LogletOffset(2))),
+    ("sealed", Chain((FIRST, SECOND)), 4, read(FIRST, 4, 11, True)),
+    ("the next segment", Chain((FIRST, SECOND, THIRD)), 11, read(SECOND, 1, 11, True)),
+    ("at the seal marker", Chain((SECOND, MARKER)), 21, AwaitChain()),
+    ("before the seal marker", Chain((SECOND, MARKER)), 20, read(SECOND, 10, 11, True)),
+    ("before the head", Chain((SECOND, THIRD)), 3, Gap(Lsn(3), Lsn(10))),
 ]
 
 
 @pytest.mark.parametrize(
-    ("name", "chain", "position", "last", "expected"), STEPS, ids=[step[0] for step in STEPS]
+    ("name", "chain", "position", "expected"), STEPS, ids=[step[0] for step in STEPS]
 )
-def test_next_step(
-    name: str, chain: Chain, position: int, last: int | None, expected: ReadStep
-) -> None:
+def test_next_step(name: str, chain: Chain, position: int, expected: ReadStep) -> None:
     """Goal: where to read next. Method: table of chains and positions."""
-    cursor = ReadCursor(chain, Lsn(position), None if last is None else Lsn(last))
+    cursor = ReadCursor(chain, Lsn(position))
     assert cursor.next_step() == expected
 
 
@@ -97,8 +85,7 @@ def test_only_what_is_committed_is_delivered() -> None:
     assert asked == read(FIRST, 1, 4, False)
     assert isinstance(asked, ReadFrom)
     got = cursor.received(asked, answer(run(1, 6), next_offset=7))
-    assert got.delivered == (found(1, range(1, 4)),)
-    assert not got.lacks_next
+    assert got == (found(1, range(1, 4)),)
     assert cursor.next_step() == AwaitTail(FIRST, LogletOffset(5))
     cursor.tail_moved(SECOND, LogletOffset(9))
     assert cursor.next_step() == AwaitTail(FIRST, LogletOffset(5)), "a tail of another segment"
@@ -115,19 +102,17 @@ def test_a_hole_stops_the_delivery() -> None:
     cursor = ReadCursor(Chain((FIRST, SECOND)), Lsn(1))
     holey = answer(run(1, 2), run(5, 6), next_offset=11)
     got = cursor.received(asked_of(cursor), holey)
-    assert got.delivered == (found(1, range(1, 3)),)
-    assert got.lacks_next
+    assert got == (found(1, range(1, 3)),)
     asked = asked_of(cursor)
-    assert cursor.received(asked, holey).lacks_next
+    assert cursor.received(asked, holey) == ()
     got = cursor.received(asked, answer(run(1, 10), next_offset=11))
-    assert got.delivered == (found(3, range(3, 11)),)
-    assert not got.lacks_next
+    assert got == (found(3, range(3, 11)),)
 
 
 def test_an_answer_cut_by_its_size_lacks_nothing() -> None:
     """Goal: the same source goes on. Method: the answer says that it stopped at 3."""
     cursor = ReadCursor(Chain((FIRST, SECOND)), Lsn(1))
-    assert not cursor.received(asked_of(cursor), answer(run(1, 2), next_offset=3)).lacks_next
+    cursor.received(asked_of(cursor), answer(run(1, 2), next_offset=3))
     assert cursor.next_step() == read(FIRST, 3, 11, True)
 
 
@@ -140,7 +125,7 @@ def test_trimmed_records_are_one_gap(trim_point: int, gap: tuple[int, int], posi
     got = cursor.received(
         asked_of(cursor), answer(next_offset=trim_point + 1, trim_point=trim_point)
     )
-    assert got.delivered == (Gap(Lsn(gap[0]), Lsn(gap[1])),)
+    assert got == (Gap(Lsn(gap[0]), Lsn(gap[1])),)
     assert cursor.position == position
 
 
@@ -149,7 +134,7 @@ def test_a_late_answer_of_a_finished_segment_is_ignored() -> None:
     cursor = ReadCursor(Chain((FIRST, SECOND, THIRD)), Lsn(1))
     asked = asked_of(cursor)
     cursor.received(asked, answer(run(1, 10), next_offset=11))
-    assert cursor.received(asked, answer(run(1, 10), next_offset=11, known=11)).delivered == ()
+    assert cursor.received(asked, answer(run(1, 10), next_offset=11, known=11)) == ()
     assert cursor.next_step() == read(SECOND, 1, 11, True)
 
 
@@ -166,8 +151,8 @@ def test_the_seal_marker_is_not_the_segment_it_closed() -> None:
     cursor = ReadCursor(Chain((SECOND, MARKER)), Lsn(20))
     asked = asked_of(cursor)
     full = answer(run(1, 12), next_offset=13, known=13)
-    assert cursor.received(asked, full).delivered == (found(20, range(10, 11)),)
-    assert cursor.received(asked, full).delivered == ()
+    assert cursor.received(asked, full) == (found(20, range(10, 11)),)
+    assert cursor.received(asked, full) == ()
     assert cursor.next_step() == AwaitChain()
     cursor.chain_changed(Chain((SECOND, THIRD)))
     assert cursor.next_step() == AwaitTail(THIRD, LogletOffset(2))
@@ -184,7 +169,7 @@ def test_any_sources_give_the_whole_log(seed: int) -> None:
         runs = [run(start, chance.randint(1, 2)) for start in starts[::2]]
         trim_point = chance.choice((0, 0, 0, 2))
         reply = answer(*runs, next_offset=chance.randint(step.first, 11), trim_point=trim_point)
-        for item in cursor.received(step, reply).delivered:
+        for item in cursor.received(step, reply):
             assert item.first == position
             position = item.last + 1 if isinstance(item, Gap) else position + item.batch.count
             if isinstance(item, RecordRun):

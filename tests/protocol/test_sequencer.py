@@ -125,20 +125,6 @@ def test_offsets_end() -> None:
     assert group_of(one).tail == OFFSET_MAX + 1
 
 
-def test_drain_finishes_what_is_there() -> None:
-    """Goal: an orderly end. Method: drain with one group under way and one batch waiting."""
-    one = sequencer(groups_in_flight_max=1)
-    one.submit(batch(), "a")
-    group = group_of(one)
-    one.submit(batch(), "b")
-    one.drain()
-    assert one.submit(batch(), "c") == AppendRefused(AppendStatus.SEALED)
-    assert one.committed(group).appends == (("a", 1),)
-    assert not one.is_idle
-    assert one.committed(group_of(one)).appends == (("b", 2),)
-    assert one.is_idle
-
-
 def test_nothing_is_acknowledged_after_a_seal() -> None:
     """Goal: no answer above a sealed tail. Method: seal between store and commit."""
     one = sequencer(group_bytes_max=1, groups_in_flight_max=2)

@@ -27,7 +27,7 @@ from typing import TypeAlias
 
 from restate_node.protocol.disk_space import disks_blocking_log
 from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, select_nodeset
-from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, plain_text
+from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.logs import (
     Chain,
     ProviderConfiguration,
@@ -131,8 +131,4 @@ def _nodeset_cause(
         if not blocking or blocking.intersection(chosen.nodes):
             return None
         return "moves off " + ", ".join(f"{plain_text(n)} (disk full)" for n in sorted(blocking))
-    return f"the nodeset changes from {_names(present)} to {_names(chosen.nodes)}"
-
-
-def _names(nodes: tuple[PlainNodeId, ...]) -> str:
-    return "[" + ", ".join(plain_text(node) for node in sorted(nodes)) + "]"
+    return f"the nodeset changes from {nodes_text(present)} to {nodes_text(chosen.nodes)}"

@@ -61,11 +61,6 @@ class AwaitChain:
 
 
 @dataclass(frozen=True, slots=True)
-class Finished:
-    """The cursor has reached the reader's end."""
-
-
-@dataclass(frozen=True, slots=True)
 class Gap:
     """The LSNs `[first, last]`, inclusive, are trimmed."""
 
@@ -81,30 +76,19 @@ class RecordRun:
     batch: RecordBatch
 
 
-@dataclass(frozen=True, slots=True)
-class Received:
-    """The result of processing an answer."""
-
-    delivered: tuple[Gap | RecordRun, ...]
-    lacks_next: bool
-    """The log server lacks the record at the new position. Ask another one."""
-
-
-ReadStep: TypeAlias = ReadFrom | AwaitTail | AwaitChain | Finished | Gap
+ReadStep: TypeAlias = ReadFrom | AwaitTail | AwaitChain | Gap
 
 
 class ReadCursor:
     """One reader's position. Deliveries advance it."""
 
-    __slots__ = ("_chain", "_global_tail", "_segment", "position", "to_lsn")
+    __slots__ = ("_chain", "_global_tail", "_segment", "position")
 
-    def __init__(self, chain: Chain, position: Lsn, last: Lsn | None = None) -> None:
-        """Read from `position`, up to and including `last` if given."""
+    def __init__(self, chain: Chain, position: Lsn) -> None:
         self._chain = chain
         self._segment: Segment | None = None
         self._global_tail = OLDEST_OFFSET
         self.position = position
-        self.to_lsn = last
 
     def chain_changed(self, chain: Chain) -> None:
         """Use a newer version of the chain. The known tail of an open segment is kept."""
@@ -121,8 +105,6 @@ class ReadCursor:
 
     def next_step(self) -> ReadStep:
         """Decide what to do now. A returned Gap counts as delivered."""
-        if self.to_lsn is not None and self.position > self.to_lsn:
-            return Finished()
         segment = self._enter()
         if segment is None:
             return self._skip(self._chain.head.base_lsn)
@@ -133,14 +115,14 @@ class ReadCursor:
             return AwaitTail(segment, LogletOffset(first + 1))
         return ReadFrom(segment, first, tail, is_sealed)
 
-    def received(self, asked: ReadFrom, answer: Records) -> Received:
+    def received(self, asked: ReadFrom, answer: Records) -> tuple[Gap | RecordRun, ...]:
         """Deliver the records that continue at the position, and ignore the rest of the answer."""
         self.tail_moved(asked.segment, answer.header.known_global_tail)
         segment = self._enter()
         if segment is None or isinstance(segment, SealMarker):
-            return Received((), False)
+            return ()
         if segment.index != asked.segment.index:
-            return Received((), False)  # a late answer for a finished segment
+            return ()  # a late answer for a finished segment
         delivered: list[Gap | RecordRun] = []
         first, tail, _ = self._window(segment)
         trimmed = LogletOffset(min(answer.trim_point + 1, tail))
@@ -148,8 +130,7 @@ class ReadCursor:
             delivered.append(self._skip(to_lsn(segment.base_lsn, trimmed)))
             first = trimmed
         delivered += self._take(segment, answer.runs, Span(first, tail))
-        reached = to_offset(segment.base_lsn, self.position)
-        return Received(tuple(delivered), reached < min(answer.next_offset, tail))
+        return tuple(delivered)
 
     def _take(
         self, segment: LogletSegment, runs: Sequence[StoredRun], window: Span
@@ -183,13 +164,10 @@ class ReadCursor:
         first = to_offset(segment.base_lsn, self.position)
         end = self._chain.end_of(segment)
         tail = self._global_tail if end is None else to_offset(segment.base_lsn, end)
-        if self.to_lsn is not None:
-            tail = min(tail, to_offset(segment.base_lsn, Lsn(self.to_lsn + 1)))
         return first, LogletOffset(tail), end is not None
 
     def _skip(self, to: Lsn) -> Gap:
-        """Skip to `to`, but not beyond the reader's end. Returns the gap."""
-        stop = to if self.to_lsn is None else min(to, Lsn(self.to_lsn + 1))
-        gap = Gap(self.position, Lsn(stop - 1))
-        self.position = Lsn(stop)
+        """Skip to `to`, and return the gap."""
+        gap = Gap(self.position, Lsn(to - 1))
+        self.position = to
         return gap

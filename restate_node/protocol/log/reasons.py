@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from restate_node.types.ids import PlainNodeId, plain_text
+from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
 from restate_node.types.logs import Chain, ProviderConfiguration, ReplicatedSegment
 from restate_node.types.nodes import NodesConfiguration
 
@@ -28,8 +28,7 @@ def log_inputs(
     }
     tail = chain.tail
     if isinstance(tail, ReplicatedSegment):
-        members = ", ".join(plain_text(node) for node in sorted(tail.params.nodeset))
-        inputs["segment nodeset"] = f"[{members}]"
+        inputs["segment nodeset"] = nodes_text(tail.params.nodeset)
         inputs["segment replication"] = str(tail.params.replication)
         inputs["segment sequencer"] = str(tail.params.sequencer)
     return inputs

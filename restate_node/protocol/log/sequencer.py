@@ -31,7 +31,7 @@ callers.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from enum import Enum
 from typing import Generic, NamedTuple, TypeVar
 
@@ -57,11 +57,9 @@ class SequencerOptions:
 
     def validate(self) -> None:
         """Raises ValueError with the limit to change."""
-        for name in ("window_records_max", "window_bytes_max", "group_bytes_max"):
-            if getattr(self, name) < 1:
+        for name, limit in asdict(self).items():
+            if limit < 1:
                 raise ValueError(f"{name} must be at least 1")
-        if self.groups_in_flight_max < 1:
-            raise ValueError("groups_in_flight_max must be at least 1")
         if self.group_bytes_max > self.window_bytes_max:
             raise ValueError("group_bytes_max must not exceed window_bytes_max")
 
@@ -70,8 +68,6 @@ class SequencerPhase(Enum):
     """What the sequencer still accepts."""
 
     OPEN = "open"
-    DRAINING = "draining"
-    """Rejects new appends and completes pending ones."""
     SEALED = "sealed"
     """Acknowledges nothing any more."""
 
@@ -162,7 +158,7 @@ class Sequencer(Generic[Token]):
 
     @property
     def is_idle(self) -> bool:
-        """True if nothing is waiting or in flight, so a drain is complete."""
+        """True if nothing is waiting or in flight."""
         return not self._groups and not self._waiting
 
     def submit(self, batch: RecordBatch, token: Token) -> AppendRefused | None:
@@ -199,11 +195,6 @@ class Sequencer(Generic[Token]):
         while self._groups and self._groups[0].first_offset in self._committed:
             released += self._release()
         return Released(tuple(released), self.known_global_tail)
-
-    def drain(self) -> None:
-        """Reject new appends and complete pending ones."""
-        if self.phase is SequencerPhase.OPEN:
-            self.phase = SequencerPhase.DRAINING
 
     def seal(self) -> Unresolved[Token]:
         """Stop permanently, and return the appends without an answer. Repeated calls return an

@@ -34,6 +34,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Final, TypeAlias
 
 from restate_node.types.ids import LogId, PlainNodeId, SegmentIndex
@@ -236,15 +237,12 @@ def _steps(
     tail: LogletOffset,
 ) -> Iterator[CopyStep]:
     """The ranges that the target lacks, split where the set of sources changes."""
-    own = held[target]
-    first, sources = start, ()
-    for offset in range(start, tail + 1):
-        index = offset - start
-        now: tuple[PlainNodeId, ...] = ()
-        if offset < tail and own[index] is None:
-            now = tuple(node for node, one in held.items() if one[index] is not None)
-        if now == sources:
-            continue
+
+    def sources_of(offset: int) -> tuple[PlainNodeId, ...]:
+        holders = tuple(node for node, one in held.items() if one[offset - start] is not None)
+        return () if target in holders else holders
+
+    for sources, group in groupby(range(start, tail), sources_of):
         if sources:
-            yield CopyStep(first, LogletOffset(offset), sources)
-        first, sources = LogletOffset(offset), now
+            offsets = list(group)
+            yield CopyStep(LogletOffset(offsets[0]), LogletOffset(offsets[-1] + 1), sources)

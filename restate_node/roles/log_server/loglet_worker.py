@@ -86,10 +86,6 @@ class _TailWaiter(NamedTuple):
     until: float
 
 
-def _keep_quiet(_: DeleteRange) -> None:
-    """The default callback: it ignores deletions."""
-
-
 class LogletWorker:
     """One loglet of this log server."""
 
@@ -98,7 +94,7 @@ class LogletWorker:
         state: LogletState,
         store: LogStore,
         writer: Writer,
-        on_deleted: Callable[[DeleteRange], None] = _keep_quiet,
+        on_deleted: Callable[[DeleteRange], None] = lambda _: None,
     ) -> None:
         """`on_deleted` gets the range of trimmed rows when their deletion is durable."""
         self.state = state
@@ -142,9 +138,9 @@ class LogletWorker:
             case AlreadyDurable():
                 reply(self.state.header())
             case WaitInFlight(tail):
-                self._wait(self._in_flight_waiters, (tail, reply), reply)
+                self._wait(self._in_flight_waiters, tail, reply)
             case WaitForSeal():
-                self._wait(self._seal_waiters, (Status.SEALED, reply), reply)
+                self._wait(self._seal_waiters, Status.SEALED, reply)
             case Reject(status):
                 reply(self.state.header(status))
             case _:
@@ -161,13 +157,13 @@ class LogletWorker:
         decision = self.state.begin_seal(seal)
         match decision:
             case PersistSeal(persist):
-                self._wait(self._seal_waiters, (Status.OK, reply), reply)
+                self._wait(self._seal_waiters, Status.OK, reply)
                 row = persisted_row(self.state.loglet, persist)
                 self._write([row], self._seal_written)
             case AlreadySealed():
                 reply(self.state.header())
             case WaitForSeal():
-                self._wait(self._seal_waiters, (Status.OK, reply), reply)
+                self._wait(self._seal_waiters, Status.OK, reply)
             case Reject(status):
                 reply(self.state.header(status))
             case _:
@@ -380,13 +376,11 @@ class LogletWorker:
             return
         self._write([rows], lambda done: self._on_deleted(rows) if done else None)
 
-    def _wait(
-        self, waiters: list[tuple[Waited, Reply]], entry: tuple[Waited, Reply], reply: Reply
-    ) -> None:
+    def _wait(self, waiters: list[tuple[Waited, Reply]], awaited: Waited, reply: Reply) -> None:
         if len(waiters) >= WAITERS_MAX:
             reply(self.state.header(Status.DROPPED))
         else:
-            waiters.append(entry)
+            waiters.append((awaited, reply))
 
     def _wake_tail_waiters(self) -> None:
         if not self._tail_waiters:

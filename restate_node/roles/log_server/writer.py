@@ -21,13 +21,7 @@ import structlog
 
 from restate_node.roles.log_server.log_store import Change, Put
 from restate_node.runtime.full_disk import FULL_PAUSE_S
-from restate_node.runtime.ports import (
-    KeyValueStore,
-    StoreBusy,
-    StoreError,
-    StoreFull,
-    WriteBatch,
-)
+from restate_node.runtime.ports import KeyValueStore, StoreBusy, StoreError, StoreFull, WriteBatch
 
 logger = structlog.get_logger(__name__)
 
@@ -77,7 +71,7 @@ class Writer:
     def stop(self) -> None:
         """Stop writing, because the store will be closed. Reject staged rows."""
         self._failed = True
-        self._deny([on_durable for _, on_durable in self._staged])
+        self._deny(self._staged)
         self._staged = []
 
     def settle(self) -> bool:
@@ -146,7 +140,7 @@ class Writer:
         self._flush_scheduled = False
         if self._failed:
             staged, self._staged = self._staged, []
-            self._deny([on_durable for _, on_durable in staged])
+            self._deny(staged)
         elif self._staged and not self.awaits_space:
             self._write()
             if self._staged:
@@ -187,10 +181,10 @@ class Writer:
         self._on_failure(error)
         waiting = waiting + self._written
         self._written = []
-        self._deny([on_durable for _, on_durable in waiting])
+        self._deny(waiting)
 
-    def _deny(self, waiting: list[OnDurable]) -> None:
-        for on_durable in waiting:
+    def _deny(self, waiting: list[Staged]) -> None:
+        for _, on_durable in waiting:
             on_durable(False)
 
 

@@ -35,19 +35,12 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from restate_node.runtime.ports import (
-    DiskSpace,
-    StoreBusy,
-    StoreError,
-    StoreFull,
-    StoreOptions,
-)
+from restate_node.runtime.ports import DiskSpace, StoreBusy, StoreError, StoreFull, StoreOptions
 from restate_node.runtime.simulated.checkpoints import CHECKPOINT_FILE, decode_rows, encode_rows
 from restate_node.runtime.simulated.hosts import Death, Incarnation
 from restate_node.runtime.simulated.sorted_map import SortedMap
 from restate_node.runtime.simulated.store_image import StoreImage
-
-Tracer = Callable[[str], None]
+from restate_node.runtime.simulated.trace import Tracer
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,20 +72,6 @@ class FlippedBit:
     path: str
     family: str
     key: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class SimTiming:
-    """Durations of one kind of operation."""
-
-    medium: SimMedium
-    factor: float
-
-    def seconds(self) -> float:
-        return self.medium.sync_seconds() * self.factor
-
-    def stalled_seconds(self, now: float) -> float:
-        return self.medium.stalled_until - now
 
 
 def normal(path: str) -> str:
@@ -250,9 +229,6 @@ class SimMedium:
         return image
 
     # ------------------------------------------------------------ for stores
-
-    def timing(self, factor: float = 1.0) -> SimTiming:
-        return SimTiming(self, factor)
 
     def sync_seconds(self) -> float:
         options = self.options

@@ -46,7 +46,8 @@ from restate_node.runtime.simulated.connection import (
 )
 from restate_node.runtime.simulated.hosts import Death, Incarnation
 from restate_node.runtime.simulated.links import LinkOptions, NetworkOptions, Path
-from restate_node.runtime.simulated.network_context import NetworkContext, Tracer
+from restate_node.runtime.simulated.network_context import NetworkContext
+from restate_node.runtime.simulated.trace import Tracer
 
 Lookup = Callable[[str], tuple[str, ...]]
 """Returns the addresses that a host now gets for a name."""

@@ -12,8 +12,7 @@ from contextvars import Context
 
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.links import Links, NetworkOptions
-
-Tracer = Callable[[str], None]
+from restate_node.runtime.simulated.trace import Tracer
 
 
 class NetworkContext:

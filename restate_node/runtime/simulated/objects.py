@@ -42,8 +42,8 @@ from restate_node.runtime.ports import (
     Write,
 )
 from restate_node.runtime.simulated.hosts import Incarnation
+from restate_node.runtime.simulated.trace import Tracer
 
-Tracer = Callable[[str], None]
 OnWritten = Callable[[str, bytes], None]
 """Called for every object when it becomes visible."""
 

@@ -42,9 +42,8 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.trace import Tracer
 from restate_node.runtime.waiters import Waiters
-
-Tracer = Callable[[str], None]
 
 
 class CallerGone(Exception):

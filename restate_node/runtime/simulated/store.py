@@ -24,7 +24,6 @@ import asyncio
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import Protocol
 
 from restate_node.runtime.ports import StoreError, StoreFull, WriteBatch
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -36,8 +35,12 @@ from restate_node.runtime.simulated.store_image import SimBatch, StoreImage
 class GroupCommit:
     """One fsync at a time. Callers that come while it runs share the next one."""
 
-    def __init__(self, timing: Timing, begin: Callable[[], int], end: Finish) -> None:
-        self._timing = timing
+    def __init__(
+        self, medium: SimMedium, syncs: int, begin: Callable[[], int], end: Finish
+    ) -> None:
+        """A round takes as long as `syncs` syncs of the medium."""
+        self._medium = medium
+        self._syncs = syncs
         self._begin = begin
         self._end = end
         self._waiting: list[asyncio.Future[None]] = []
@@ -59,13 +62,13 @@ class GroupCommit:
         self._running = True
         served, self._waiting = self._waiting, []
         covered = self._begin()
-        seconds = self._timing.seconds()
+        seconds = self._medium.sync_seconds() * self._syncs
         loop.call_later(seconds, self._done, loop, covered, served, context=self._world)
 
     def _done(
         self, loop: asyncio.AbstractEventLoop, covered: int, served: list[asyncio.Future[None]]
     ) -> None:
-        late = self._timing.stalled_seconds(loop.time())
+        late = self._medium.stalled_until - loop.time()
         if late > 0:  # A stall began while the fsync was under way.
             loop.call_later(late, self._done, loop, covered, served, context=self._world)
             return
@@ -89,18 +92,6 @@ def settle(futures: list[asyncio.Future[None]], error: StoreError | None) -> Non
 Finish = Callable[[int], StoreError | None]
 
 
-class Timing(Protocol):
-    """How long the medium takes."""
-
-    def seconds(self) -> float:
-        """Duration of one operation."""
-        ...
-
-    def stalled_seconds(self, now: float) -> float:
-        """How much longer nothing finishes."""
-        ...
-
-
 class SimStore:
     """The KeyValueStore port: one process's handle on an image."""
 
@@ -117,9 +108,9 @@ class SimStore:
         self._closed = False
         self._failure: StoreError | None = None
         self.lost_writes = self._image.lost_writes
-        timing, opening = self._medium.timing, self._openings
-        self._sync = GroupCommit(timing(), self._written, partial(self._synced, opening))
-        self._flush = GroupCommit(timing(10), self._written, partial(self._flushed, opening))
+        medium, opening = self._medium, self._openings
+        self._sync = GroupCommit(medium, 1, self._written, partial(self._synced, opening))
+        self._flush = GroupCommit(medium, 10, self._written, partial(self._flushed, opening))
 
     # ------------------------------------------------------------ reading
 
@@ -190,7 +181,7 @@ class SimStore:
 
     async def compact(self) -> None:
         self._check_writable()
-        await asyncio.sleep(self._medium.timing(10).seconds())
+        await asyncio.sleep(self._medium.sync_seconds() * 10)
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         assert start < end, (family, start, end)

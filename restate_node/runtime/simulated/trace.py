@@ -15,6 +15,9 @@ from hashlib import blake2b
 
 TraceSink = Callable[[str], None]
 
+Tracer = Callable[[str], None]
+"""Adds an event to the trace of a run."""
+
 LINES_MAX = 2_000
 
 
