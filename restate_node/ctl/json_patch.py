@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from copy import deepcopy
 from typing import Any, TypeAlias, cast
 
 OPERATIONS_MAX = 10_000
@@ -27,7 +28,7 @@ class PatchError(ValueError):
 
 
 def parse_patch(text: str) -> list[dict[str, Any]]:
-    """The operations; PatchError."""
+    """The operations of a patch. Raises PatchError if one is malformed."""
     try:
         found: Any = json.loads(text)
     except ValueError as error:
@@ -42,9 +43,18 @@ def parse_patch(text: str) -> list[dict[str, Any]]:
 
 def apply_patch(value: Value, operations: Sequence[dict[str, Any]]) -> Value:
     """The value after all operations; PatchError if one does not fit."""
-    result: Value = json.loads(json.dumps(value))
-    for operation in operations:
-        result = _apply(result, operation)
+    import jsonpatch  # only this command needs it
+
+    result = deepcopy(value)
+    for number, operation in enumerate(operations, start=1):
+        step = f"operation {number} ({operation['op']} {operation['path']})"
+        # The messages of the library quote the document, which may contain secrets.
+        try:
+            result = cast(Any, jsonpatch).apply_patch(result, [operation], in_place=True)
+        except jsonpatch.JsonPatchTestFailed:
+            raise PatchError(f"test failed: {operation['path']} has another value") from None
+        except (jsonpatch.JsonPatchException, jsonpatch.JsonPointerException, TypeError):
+            raise PatchError(f"{step} has a path that is missing or not allowed") from None
     return result
 
 
@@ -53,101 +63,9 @@ def _checked(operation: Any) -> dict[str, Any]:
         raise PatchError(f"{operation!r} is not an operation")
     known = cast("dict[str, Any]", operation)
     name = known.get("op")
-    if name not in _NEEDED:
+    if not isinstance(name, str) or name not in _NEEDED:
         raise PatchError(f"op {name!r} is unknown; use one of {', '.join(_NEEDED)}")
     for field in ("path", *_NEEDED[name]):
         if field not in known:
             raise PatchError(f"op {name} needs {field!r}")
     return known
-
-
-def _apply(value: Value, operation: dict[str, Any]) -> Value:
-    path = _tokens(operation["path"])
-    match operation["op"]:
-        case "add":
-            return _add(value, path, operation["value"])
-        case "remove":
-            return _remove(value, path)
-        case "replace":
-            _get(value, path)
-            return _put(value, path, operation["value"])
-        case "move":
-            source = _tokens(operation["from"])
-            if path[: len(source)] == source and path != source:
-                raise PatchError(f"{operation['from']} cannot be moved into itself")
-            moved = _get(value, source)
-            return _add(_remove(value, source), path, moved)
-        case "copy":
-            return _add(
-                value, path, json.loads(json.dumps(_get(value, _tokens(operation["from"]))))
-            )
-        case _:
-            if _get(value, path) != operation["value"]:
-                raise PatchError(f"test failed: {operation['path']} has another value")
-            return value
-
-
-def _tokens(pointer: Any) -> list[str]:
-    if not isinstance(pointer, str) or (pointer and not pointer.startswith("/")):
-        raise PatchError(f"{pointer!r} is not a JSON pointer: write one such as /nodes/0")
-    return [t.replace("~1", "/").replace("~0", "~") for t in pointer.split("/")[1:]]
-
-
-def _get(value: Value, path: Sequence[str]) -> Value:
-    for token in path:
-        value = _child(value, token)
-    return value
-
-
-def _child(value: Value, token: str) -> Value:
-    if isinstance(value, dict):
-        if token not in value:
-            raise PatchError(f"there is no {token!r}")
-        return value[token]
-    if isinstance(value, list):
-        return value[_index(token, len(value) - 1)]
-    raise PatchError(f"{token!r} is below a plain value")
-
-
-def _add(value: Value, path: Sequence[str], added: Value) -> Value:
-    """Into an array before the index, `-` at its end; elsewhere as replace."""
-    if not path:
-        return added
-    parent, last = _get(value, path[:-1]), path[-1]
-    if isinstance(parent, list):
-        parent.insert(len(parent) if last == "-" else _index(last, len(parent)), added)
-        return value
-    return _put(value, path, added)
-
-
-def _put(value: Value, path: Sequence[str], new: Value) -> Value:
-    if not path:
-        return new
-    parent, last = _get(value, path[:-1]), path[-1]
-    if isinstance(parent, dict):
-        parent[last] = new
-    elif isinstance(parent, list):
-        parent[_index(last, len(parent) - 1)] = new
-    else:
-        raise PatchError(f"{last!r} cannot be set in a plain value")
-    return value
-
-
-def _remove(value: Value, path: Sequence[str]) -> Value:
-    if not path:
-        return None
-    _get(value, path)
-    parent, last = _get(value, path[:-1]), path[-1]
-    if isinstance(parent, dict):
-        del parent[last]
-    elif isinstance(parent, list):
-        del parent[_index(last, len(parent) - 1)]
-    return value
-
-
-def _index(token: str, last: int) -> int:
-    if not (token.isascii() and token.isdecimal() and str(int(token)) == token):
-        raise PatchError(f"{token!r} is not an index")
-    if int(token) > last:
-        raise PatchError(f"index {token} is beyond the end")
-    return int(token)

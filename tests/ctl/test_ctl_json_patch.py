@@ -42,6 +42,7 @@ def test_patches(value: Any, operations: list[dict[str, Any]], expected: Any) ->
         ("x", "not JSON"),
         ("{}", "list of operations"),
         ("[1]", "not an operation"),
+        ('[{"op": []}]', "unknown"),
         ('[{"op": "paint", "path": ""}]', "unknown"),
         ('[{"op": "add", "path": "/a"}]', "needs 'value'"),
         ('[{"op": "remove"}]', "needs 'path'"),
@@ -67,6 +68,7 @@ def test_malformed_patches(text: str, said: str) -> None:
     ],
 )
 def test_patches_that_do_not_fit(operation: dict[str, Any]) -> None:
-    """Goal: nothing is guessed."""
-    with pytest.raises(PatchError):
-        apply_patch({"plain": 1, "list": [1]}, [operation])
+    """Goal: nothing is guessed, and the error quotes no value of the document."""
+    with pytest.raises(PatchError) as raised:
+        apply_patch({"plain": 4711, "list": [4711]}, [operation])
+    assert "4711" not in str(raised.value)
