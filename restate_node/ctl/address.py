@@ -39,7 +39,7 @@ class Address:
 
 
 def parse_address(text: str) -> Address:
-    """One address; ValueError says what was expected."""
+    """Parse an address. Raises ValueError with the expected format."""
     stripped = text.strip()
     if stripped.startswith("unix:"):
         return _unix(stripped.removeprefix("unix:"))
@@ -62,7 +62,7 @@ def parse_address(text: str) -> Address:
 
 
 def parse_addresses(texts: list[str]) -> tuple[Address, ...]:
-    """Comma lists, without repetitions; ValueError says what was expected."""
+    """Parse comma-separated addresses, and drop duplicates. Raises ValueError."""
     parts = [part for text in texts for part in text.split(",") if part.strip()]
     if not parts:
         raise ValueError("the list of addresses is empty; give at least one")

@@ -18,6 +18,8 @@ Ranges = Annotated[list[str], Argument(metavar="RANGES", help=_IDS)]
 RangesOrAll = Annotated[
     list[str] | None, Argument(metavar="[RANGES]", help=f"{_IDS} Default: all.")
 ]
+OneLog = Annotated[int, Argument(metavar="LOG_ID", min=0, help="The id of a log.")]
+OnePartition = Annotated[int, Argument(metavar="PARTITION_ID", min=0, help="A partition's id.")]
 Nodes = Annotated[list[str], Argument(metavar="NODES", help=_NODES)]
 NodesOption = Annotated[list[str], Option("--nodes", "--node", metavar="NODES", help=_NODES)]
 NewStorageState = Annotated[StorageState, Option(help="The state to set.")]

@@ -73,7 +73,7 @@ class Place:
 
     @property
     def index_cell(self) -> CellLike:
-        """Marked if it takes appends."""
+        """The segment's index, with a mark if it accepts appends."""
         takes_appends = self.segment is self.chain.tail and not self.chain.is_sealed
         index = self.segment.index
         return Cell(f"{OPEN_MARK}{index}", Style.GOOD) if takes_appends else f"  {index}"
@@ -111,7 +111,7 @@ SEGMENTS = Columns[Place](
 
 
 def provider_lines(configuration: ProviderConfiguration) -> tuple[str, ...]:
-    """The indented lines that stand below a title."""
+    """The configuration of new segments as indented lines."""
     lines = (f" Logs Provider: {configuration.kind.value}",)
     if configuration.kind is not ProviderKind.REPLICATED:
         return lines
@@ -123,7 +123,7 @@ def provider_lines(configuration: ProviderConfiguration) -> tuple[str, ...]:
 
 
 def provider_document(configuration: ProviderConfiguration) -> Json:
-    """The same as JSON; what only replicated logs have is null for others."""
+    """The configuration as JSON. Replication and size are null unless logs are replicated."""
     replicated = configuration.kind is ProviderKind.REPLICATED
     return {
         "provider": configuration.kind.value,

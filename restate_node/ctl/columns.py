@@ -62,7 +62,7 @@ class Columns(Generic[Row]):
 
     @property
     def names(self) -> str:
-        """As help pages list them: `"node", "status"`."""
+        """The JSON names for a help page: `"node", "status"`."""
         return ", ".join(f'"{column.name}"' for column in self._columns if column.name)
 
     def documents(self, rows: Iterable[Row]) -> list[Json]:
@@ -119,7 +119,7 @@ def value_of(column: Column[Row], row: Row) -> Any:
 
 
 def at(row: Any, path: str) -> Any:
-    """What a path of attributes leads to; None if that, or a part on the way to it, is absent."""
+    """Follow a path of attributes. Returns None if one of them is absent."""
     found = row
     for name in path.split("."):
         if found is None or (isinstance(found, Message) and _is_absent(found, name)):
@@ -129,7 +129,7 @@ def at(row: Any, path: str) -> Any:
 
 
 def via(path: str, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """For columns whose value, also in JSON, is made from what is at the path."""
+    """A column value that converts the attribute at `path`, for tables and for JSON."""
     return lambda row: None if (found := at(row, path)) is None else convert(found)
 
 

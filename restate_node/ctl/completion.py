@@ -15,7 +15,7 @@ VARIABLE: Final = "_RESTATECTL_COMPLETE"
 
 
 class Shell(Enum):
-    """Shells that can be taught."""
+    """The supported shells."""
 
     BASH = "bash"
     ZSH = "zsh"
@@ -24,7 +24,7 @@ class Shell(Enum):
 
 
 def prepare_completion(environment: Mapping[str, str]) -> None:
-    """Before the command line is read; does nothing, and loads nothing, unless a shell asks."""
+    """Load Typer's completion if a shell asks for it. Call this before parsing arguments."""
     if VARIABLE in environment:
         from typer._completion_classes import completion_init
 
@@ -32,13 +32,13 @@ def prepare_completion(environment: Mapping[str, str]) -> None:
 
 
 def completion_script(shell: Shell) -> str:
-    """To be read by the shell when it starts."""
+    """The script that a shell loads at its start."""
     from typer._completion_shared import get_completion_script
 
     return get_completion_script(prog_name="restatectl", complete_var=VARIABLE, shell=shell.value)
 
 
 def shell_of(environment: Mapping[str, str]) -> Shell | None:
-    """The shell of the user, if it is one of them."""
+    """The user's shell, if it is supported."""
     name = environment.get("SHELL", "").rpartition("/")[2]
     return next((shell for shell in Shell if shell.value == name), None)

@@ -37,7 +37,7 @@ def configuration_lines(configuration: ClusterConfiguration) -> tuple[str, ...]:
 
 
 def configuration_document(configuration: ClusterConfiguration) -> Json:
-    """The same as JSON; partition_replication null means every worker."""
+    """The configuration as JSON."""
     provider = configuration.bifrost_provider
     replicated = provider.provider == "replicated"
     return {
@@ -50,14 +50,14 @@ def configuration_document(configuration: ClusterConfiguration) -> Json:
 
 
 def partition_replication(configuration: ClusterConfiguration) -> str | None:
-    """None: on every worker."""
+    """The replication of partitions. None means that they run on every worker."""
     if not configuration.HasField("partition_replication"):
         return None
     return configuration.partition_replication.replication_property
 
 
 def log_replication(configuration: ClusterConfiguration) -> str:
-    """CtlError if the provider is replicated and does not say how."""
+    """The replication of a replicated provider. Raises CtlError if it is missing."""
     provider = configuration.bifrost_provider
     if not provider.HasField("replication_property"):
         raise CtlError("the node answered a replicated provider without a replication property")

@@ -163,8 +163,8 @@ class Cluster:
     async def first_answers(
         self, is_enough: Callable[[Answer], bool]
     ) -> tuple[list[Answer], list[CallFailed]]:
-        """What the given addresses say. Nodes that have just been started, or do not listen yet,
-        are asked again for as long as a connection may take.
+        """Ask the given addresses for their identities. Nodes that have just started, or do not
+        listen yet, are asked again until the connect timeout.
         """
         deadline = time.monotonic() + self._timeouts.connect_ms / 1000
         while True:
@@ -213,7 +213,7 @@ class Cluster:
         request: Request,
         timeout_ms: int | None = None,
     ) -> Response:
-        """One call; CallFailed. An unreachable node fails at once the second time."""
+        """Call a node. Raises CallFailed, at once if the node was unreachable before."""
         return await self._guarded(link, lambda: link.call(method, request, timeout_ms))
 
     def forgive(self) -> None:

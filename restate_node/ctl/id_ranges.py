@@ -17,7 +17,7 @@ Id = TypeVar("Id", bound=int)
 
 
 def parse_ids(texts: Iterable[str]) -> tuple[int, ...]:
-    """The ids, each once, in the order given; ValueError says what was expected."""
+    """Parse ids and ranges in their order, and drop duplicates. Raises ValueError."""
     found: dict[int, None] = {}
     for text in (part.strip() for joined in texts for part in joined.split(",")):
         first, last = _bounds(text)

@@ -66,7 +66,7 @@ _LAST_ERROR = re.compile(r"last error: [A-Z_]+: (.*)")
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """In milliseconds."""
+    """The time limits for connecting and for each call."""
 
     connect_ms: int = 3_000
     request_ms: int = 13_000
@@ -82,7 +82,7 @@ class Link:
     def __init__(
         self, address: Address, timeouts: Timeouts, tls: Credentials = NO_CREDENTIALS
     ) -> None:
-        """CtlError if the files for an https:// address cannot be used."""
+        """Raises CtlError if the files for an https:// address cannot be read."""
         self.address = address
         self._timeouts = timeouts
         self._secret = tls.secret
@@ -221,7 +221,7 @@ def _contents(path: str | None) -> bytes | None:
 
 
 def reason_text(status: str, details: str, limit_ms: int) -> str:
-    """What an operator reads for a gRPC status and its details."""
+    """The message for operators about a gRPC status and its details."""
     details = one_line(details)
     if status == "DEADLINE_EXCEEDED" and (not details or details == "Deadline Exceeded"):
         return f"no answer within {limit_ms} ms (--request-timeout)"

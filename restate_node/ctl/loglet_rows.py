@@ -64,7 +64,7 @@ class Run:
         return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
 
     def issue(self, copies: int) -> str | None:
-        """What is wrong with these records; None if nothing is, or it cannot be told."""
+        """The problem of these records. None if they have, or may have, enough copies."""
         if "T" in self.symbols:
             return None
         there = sum(symbol in ("X", "A") for symbol in self.symbols)

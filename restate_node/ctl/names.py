@@ -12,7 +12,7 @@ from difflib import get_close_matches
 
 
 class UnknownName(ValueError):
-    """No name, or more than one, fits; the message says which come near."""
+    """The name is unknown or ambiguous. The message suggests similar names."""
 
 
 def resolve_name(text: str, targets: Mapping[str, str]) -> str:

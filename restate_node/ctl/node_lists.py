@@ -10,7 +10,7 @@ from restate_node.types.nodes import Node, NodesConfiguration, Role
 
 
 def parse_nodes(texts: Iterable[str]) -> tuple[PlainNodeId, ...]:
-    """The nodes, each once, in the order given; UsageError."""
+    """Parse node ids in their order, and drop duplicates. Raises UsageError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
     with parsing("invalid node"):
         return tuple(dict.fromkeys(parse_plain_node_id(part) for part in parts))

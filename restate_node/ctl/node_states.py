@@ -41,7 +41,7 @@ FORCE_HINT = "; --force does it all the same"
 async def set_storage_states(
     session: Session, wanted: Sequence[PlainNodeId], state: StorageState, line: str, *, force: bool
 ) -> Report:
-    """Raises CtlError if the change is unsafe. `line` is as in `_set_states`."""
+    """Set the state of log servers. Raises CtlError if unsafe. For `line`, see `_set_states`."""
     nodes = known_nodes(wanted, await session.cluster.nodes_configuration())
     warnings: tuple[str, ...] = ()
     if not force:
@@ -53,7 +53,7 @@ async def set_storage_states(
 async def set_worker_states(
     session: Session, wanted: Sequence[PlainNodeId], state: WorkerState, *, force: bool
 ) -> Report:
-    """Raises CtlError if the change is unsafe."""
+    """Set the state of workers. Raises CtlError if the change is unsafe."""
     nodes = known_nodes(wanted, await session.cluster.nodes_configuration())
     if not force:
         _refuse(unsafe_worker_change(node, state) for node in nodes)
@@ -139,7 +139,7 @@ async def _check_logs(
 
 
 async def _check_partitions(session: Session, nodes: Sequence[Node], state: WorkerState) -> None:
-    """CtlError if partitions could not be placed."""
+    """Raise CtlError if the remaining workers could not run the partitions."""
     changing = [node.id for node in nodes if node.worker_state is not state]
     if state is WorkerState.ACTIVE or not changing:
         return
@@ -158,7 +158,7 @@ async def _check_partitions(session: Session, nodes: Sequence[Node], state: Work
 
 
 async def _refuse_replicas(session: Session, nodes: Sequence[Node]) -> None:
-    """CtlError if a partition still runs on one of these nodes."""
+    """Raise CtlError if a partition still runs on one of these nodes."""
     if not any(node.has_role(Role.WORKER) for node in nodes):
         return
     leaving = {node.id for node in nodes}

@@ -13,7 +13,7 @@ TIMEOUT_S = 3.0
 
 
 def shown_certificate(target: str) -> tuple[bytes, str] | None:
-    """In PEM format, with a name that it is valid for; None if none is shown."""
+    """The server's certificate as PEM, and one of its names. None if the handshake fails."""
     host, _, port = target.rpartition(":")
     try:
         shown = ssl.get_server_certificate((host.strip("[]"), int(port)), timeout=TIMEOUT_S)

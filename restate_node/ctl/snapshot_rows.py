@@ -44,7 +44,7 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Verdict(Kept):
-    """On one snapshot; the error says what is wrong."""
+    """The result of verifying one snapshot."""
 
     result: VerificationResult
     error: str | None

@@ -22,18 +22,18 @@ _pa: Any = _pyarrow
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Values as JSON has them; None where there is none."""
+    """The columns and rows of a query's result, as JSON values."""
 
     columns: tuple[str, ...]
     rows: tuple[tuple[Json, ...], ...]
 
     def table(self) -> Table:
-        """For people: titles in capitals, nothing where there is no value."""
+        """The result as a table, with upper-case titles and empty cells for nulls."""
         titles = tuple(name.upper() for name in self.columns)
         return Table(titles, tuple(tuple(_text(v) for v in row) for row in self.rows))
 
     def objects(self) -> list[dict[str, Json]]:
-        """For programs: an object per row."""
+        """The result as one JSON object per row, without nulls."""
         return [
             {name: v for name, v in zip(self.columns, row, strict=True) if v is not None}
             for row in self.rows
@@ -41,7 +41,7 @@ class Answer:
 
 
 def read_answer(pieces: Iterable[bytes]) -> Answer:
-    """From the pieces of one stream; CtlError if they are none."""
+    """Decode the pieces of an Arrow stream. Raises CtlError."""
     stream = b"".join(pieces)
     if not stream:
         return Answer((), ())

@@ -121,7 +121,7 @@ class NamedAddress:
 
 @dataclass(frozen=True, slots=True)
 class Statuses:
-    """How the node and its roles are, at this moment; UNKNOWN for a role it does not have."""
+    """Functions that return the status of the node and its roles; UNKNOWN for a missing role."""
 
     node: Callable[[], NodeStatus]
     admin: Callable[[], RoleStatus]
@@ -133,7 +133,7 @@ class Statuses:
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
-    """All servers of the node. What is bound is known only once it listens."""
+    """The addresses of the node's servers. Bound addresses are known only once they listen."""
 
     bound: Callable[[], Sequence[NamedAddress]]
     advertised: Sequence[NamedAddress]
@@ -157,7 +157,7 @@ Databases = Callable[[], Mapping[str, Compactable]]
 
 
 def no_databases() -> Mapping[str, Compactable]:
-    """Of a node without a disk of its own."""
+    """The default for a node without a real disk."""
     return {}
 
 
@@ -210,7 +210,7 @@ class NodeCtl:
         )
 
     def health_json(self) -> bytes:
-        """The same for load balancers and people: the body of `/health`."""
+        """The identity of the node as the body of `/health`."""
         me = self._metadata.me
         versions = self._metadata.versions()
         return msgspec.json.encode(
@@ -264,7 +264,7 @@ class NodeCtl:
     async def provision_cluster(
         self, request: messages.ProvisionClusterRequest
     ) -> messages.ProvisionClusterResponse:
-        """A dry run says what would be; it says so of a cluster that exists, too."""
+        """Found the cluster. A dry run only returns the configuration, even if a cluster exists."""
         wanted = self._wanted(request)
         if not request.dry_run:
             await self._found(wanted)
@@ -314,7 +314,7 @@ class NodeCtl:
             raise GrpcError(StatusCode.ALREADY_EXISTS, text)
 
     def _wanted(self, request: messages.ProvisionClusterRequest) -> ClusterConfiguration:
-        """What was asked for, over the defaults of this node; raises INVALID_ARGUMENT."""
+        """The requested configuration, with this node's defaults. Raises INVALID_ARGUMENT."""
         if request.disabled_features:
             raise invalid_argument(
                 "controlled-idempotent-sharding cannot be disabled: partition keys depend on it"

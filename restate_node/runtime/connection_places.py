@@ -49,18 +49,18 @@ class ConnectionPlaces(Generic[Connection]):
         return longest
 
     def work(self, connection: Connection) -> None:
-        """It has made a request."""
+        """Note that the connection has sent a request."""
         if connection in self._idle:
             del self._idle[connection]
             self._busy[connection] = None
 
     def rest(self, connection: Connection) -> None:
-        """All its requests are answered."""
+        """Note that all requests of the connection are answered."""
         if connection in self._busy:
             del self._busy[connection]
             self._idle[connection] = None
 
     def leave(self, connection: Connection) -> None:
-        """It is closed, or of another kind now. Again without effect."""
+        """Free the place of a connection that was closed or handed over. Idempotent."""
         self._idle.pop(connection, None)
         self._busy.pop(connection, None)

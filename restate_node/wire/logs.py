@@ -104,12 +104,12 @@ def encode_logs(logs: Logs) -> bytes:
 
 
 def decode_chain(data: bytes) -> Chain:
-    """One chain by itself, as `logs describe` receives it."""
+    """Decode a single chain, as in the response of DescribeLog."""
     return decode_object(data, _Chain, _build_chain)
 
 
 def encode_chain(chain: Chain) -> bytes:
-    """One chain by itself, as `logs describe` receives it."""
+    """Encode a single chain for the response of DescribeLog."""
     return encode_shape(_chain_shape(chain))
 
 

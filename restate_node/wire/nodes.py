@@ -91,7 +91,7 @@ class _Releases(msgspec.Struct):
 
 
 def decode_nodes_configuration(data: bytes) -> NodesConfiguration:
-    """From either encoding. Raises CodecError, which names the release that could read it."""
+    """Decode a frame. Raises CodecError, which names the release that could read it."""
     try:
         return decode_object(data, _NodesConfiguration, lambda shape: _build(shape, data))
     except CodecError as error:

@@ -205,7 +205,7 @@ class _Whole(_Schema[_Service]):
 
 
 def decode_schema(data: bytes) -> Schema:
-    """From either encoding; CodecError if it is not one, or has what is not supported here."""
+    """Decode a frame. Raises CodecError, also for features that are not supported here."""
     text = data if is_json(data) else encode_shape(decode_shape(data, _Whole))
     return decode_object(text, _Outline, lambda shape: _build_schema(shape, data))
 

@@ -160,7 +160,7 @@ def outcome_report(
 
 
 def refuse(plan: PlanConfigurationResponse | None, *, force: bool) -> None:
-    """CtlError with the reason if the change would be refused."""
+    """Raise CtlError if the cluster would refuse the change."""
     if plan is None or not plan.HasField("refusal") or (plan.forcible and force):
         return
     raise CtlError(f"{_refusal(plan)}. Nothing was changed")

@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.arguments import LSN_MAX, DraftVersion, Pretty, Ranges
+from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
 from restate_node.ctl.command import Session, command
 from restate_node.ctl.commands.logs import app
 from restate_node.ctl.configuration_edit import parse_replication
@@ -142,8 +142,10 @@ async def seal(
 @command(app, "forced-seal")
 async def forced_seal(
     session: Session,
-    log_id: Annotated[int, typer.Argument(metavar="LOG_ID", min=0)],
-    tail_lsn: Annotated[int, typer.Argument(metavar="LSN", min=1, max=LSN_MAX)],
+    log_id: OneLog,
+    tail_lsn: Annotated[
+        int, typer.Argument(metavar="LSN", min=1, max=LSN_MAX, help="The new tail.")
+    ],
     reason: Reason = DEFAULT_REASON,
 ) -> Report:
     """Seal a log at a given LSN, without proof. Records at and above it are lost permanently.
@@ -202,7 +204,9 @@ async def generate_metadata(
     ],
     nodeset: Annotated[list[str], typer.Option(metavar="NODES", help="Log servers: N1,N2,N4.")],
     sequencer: Annotated[str, typer.Option(metavar="NODE", help="Node and generation: N1:1.")],
-    num_logs: Annotated[int, typer.Option("--num-logs", "-n", min=0, max=PARTITIONS_MAX)],
+    num_logs: Annotated[
+        int, typer.Option("--num-logs", "-n", min=0, max=PARTITIONS_MAX, help="Number of logs.")
+    ],
     version: DraftVersion = 2,
     pretty: Pretty = False,
 ) -> Report:

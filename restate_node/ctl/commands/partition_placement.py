@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.arguments import FreezeReason, Ranges, RangesOrAll
+from restate_node.ctl.arguments import FreezeReason, OnePartition, Ranges, RangesOrAll
 from restate_node.ctl.columns import Column, Columns, bracketed, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.epoch_edits import (
@@ -59,7 +59,7 @@ PLACEMENTS = Columns[Epoch](
 @command(app, "set")
 async def set_replicas(
     session: Session,
-    partition: Annotated[int, typer.Argument(metavar="PARTITION_ID", min=0)],
+    partition: OnePartition,
     replicas: Annotated[
         list[str] | None,
         typer.Option(

@@ -195,7 +195,15 @@ async def list_partitions(
 async def generate_metadata(
     session: Session,
     num_partition: Annotated[
-        int, typer.Option("--num-partition", "--num-partitions", "-n", min=1, max=PARTITIONS_MAX)
+        int,
+        typer.Option(
+            "--num-partition",
+            "--num-partitions",
+            "-n",
+            min=1,
+            max=PARTITIONS_MAX,
+            help="Partition count.",
+        ),
     ],
     version: DraftVersion = 2,
     pretty: Pretty = False,

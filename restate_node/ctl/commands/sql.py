@@ -23,7 +23,7 @@ app = single()
 @command(app, "sql")
 async def sql(
     session: Session,
-    query: Annotated[str, typer.Argument(metavar="QUERY")],
+    query: Annotated[str, typer.Argument(metavar="QUERY", help="One SQL statement.")],
     jsonl: Annotated[
         bool, typer.Option("--jsonl", help="Print one JSON object per row and line.")
     ] = False,

@@ -74,7 +74,7 @@ async def status(
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """What one node does. `becoming` and `resigning` are partitions between two modes."""
+    """The partitions and logs of a node. `becoming` and `resigning` are changing their mode."""
 
     leader: int = 0
     becoming: int = 0

@@ -13,6 +13,7 @@ from typing import Annotated, Literal
 
 import typer
 
+from restate_node.ctl.arguments import OneLog, OnePartition
 from restate_node.ctl.columns import Column, Columns, Moment, successes, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.connection import CallsFailed
@@ -45,11 +46,7 @@ EVENTS = Columns[Event](
 
 
 @command(app, "log", EVENTS)
-async def why_log(
-    session: Session,
-    log: Annotated[int, typer.Argument(metavar="LOG_ID", min=0)],
-    last: Last = EVENTS_SHOWN_DEFAULT,
-) -> Report:
+async def why_log(session: Session, log: OneLog, last: Last = EVENTS_SHOWN_DEFAULT) -> Report:
     """Explain why a log has its nodeset, replication and sequencer.
 
     Example:
@@ -66,9 +63,7 @@ async def why_log(
 
 @command(app, "partition")
 async def why_partition(
-    session: Session,
-    partition: Annotated[int, typer.Argument(metavar="PARTITION_ID", min=0)],
-    last: Last = EVENTS_SHOWN_DEFAULT,
+    session: Session, partition: OnePartition, last: Last = EVENTS_SHOWN_DEFAULT
 ) -> Report:
     """Explain why a partition has its replicas and its leader.
 

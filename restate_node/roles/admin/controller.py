@@ -138,7 +138,7 @@ class _Report:
 
 
 class Controller:
-    """Steers the cluster while it is this node's turn."""
+    """Places partitions and appoints leaders while this node is the controller."""
 
     def __init__(
         self,
@@ -185,7 +185,7 @@ class Controller:
         self.events: deque[ControllerEvent] = deque(maxlen=DECISION_EVENTS_MAX)
 
     def start(self, tasks: TaskCenter) -> None:
-        """Watch, and steer when it is this node's turn."""
+        """Start the task, which acts only while this node is the controller."""
         tasks.spawn(TaskKind.ADMIN, "controller", self._run())
 
     async def resync(self, partitions: Collection[PartitionId]) -> None:
@@ -198,7 +198,7 @@ class Controller:
         self._again.touch()
 
     def events_of(self, partition: PartitionId) -> list[DecisionEvent]:
-        """What was decided here about a partition, oldest first."""
+        """This node's decisions about a partition, oldest first."""
         return [kept.event for kept in self.events if kept.partition == partition]
 
     @property
@@ -287,7 +287,7 @@ class Controller:
             self._again.touch()
 
     def _decide(self) -> list[Placement]:
-        """Appoint and instruct at once; what must be written is returned."""
+        """Appoint leaders and instruct workers. Returns the placements that must be written."""
         self._adopt_leaders()
         view = self._decided_on = self._view()
         if self._is_founding(view):
@@ -350,7 +350,7 @@ class Controller:
         )
 
     def _statuses(self) -> Iterator[tuple[GenerationalNodeId, ProcessorStatus]]:
-        """Of living nodes only: the last report of a dead node is outdated."""
+        """The processors of living nodes. The last report of a dead node is outdated."""
         alive = self._liveness.alive.value
         for node, report in self._reports.items():
             if node in alive:

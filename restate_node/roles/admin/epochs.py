@@ -50,7 +50,7 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class KnownEpoch:
-    """One object as last read or written; None and no bytes while there is none."""
+    """The last known epoch metadata of a partition. Empty if the store has none."""
 
     metadata: EpochMetadata | None
     blob: bytes
@@ -68,7 +68,7 @@ class EpochKeeper:
         self._malformed: set[PartitionId] = set()
 
     def known(self, partition: PartitionId) -> KnownEpoch | None:
-        """None if it was not read yet or is malformed: the controller must not change it then."""
+        """The copy. None if it is unread or malformed: the controller must not change it then."""
         return self._known.get(partition)
 
     def metadata(self) -> dict[PartitionId, EpochMetadata]:

@@ -28,7 +28,7 @@ ABSENT_STATES = frozenset({StorageState.DISABLED, StorageState.GONE, StorageStat
 
 @dataclass(frozen=True, slots=True)
 class StoragePlan:
-    """What a change of storage states would mean."""
+    """The effects of a change of storage states."""
 
     refusal: str | None
     warnings: tuple[str, ...]
@@ -82,7 +82,7 @@ def _records_lost(before: NodesConfiguration, after: NodesConfiguration, logs: L
 
 
 def _may_be_lost(segment: ReplicatedSegment, nodes: NodesConfiguration) -> bool:
-    """All copies of some record may be on log servers that are not there to be read."""
+    """Whether all copies of a record may be on log servers that lack their data."""
     params = segment.params
     absent = [node for node in params.nodeset if nodes.storage_state(node) in ABSENT_STATES]
     healthy = nodes.edited(

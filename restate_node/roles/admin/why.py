@@ -22,7 +22,7 @@ REPLICATION_EVERYWHERE = "every worker"
 
 
 def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str]:
-    """What was known of the partition and of its possible hosts."""
+    """The state of the partition and of the workers at the time of a decision."""
     epoch = view.epochs.get(partition)
     replication = view.table.replication
     inputs = {
@@ -42,14 +42,14 @@ def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str
 def partition_alternatives(
     view: ClusterView, partition: PartitionId, chosen: Iterable[PlainNodeId]
 ) -> tuple[str, ...]:
-    """Every worker that was not chosen, and what it was."""
+    """Each worker that was not chosen, with its state."""
     taken = frozenset(chosen)
     others = [node for node in view.nodes.with_role(Role.WORKER) if node.id not in taken]
     return tuple(f"{plain_text(node.id)}: {_state(view, partition, node)}" for node in others)
 
 
 def event_message(event: DecisionEvent, node: str) -> messages.Event:
-    """On the wire; `node` says who decided."""
+    """The protobuf message for a decision of `node`."""
     return messages.Event(
         at_ms=event.at_ms,
         node=node,

@@ -250,7 +250,7 @@ class RaftStorage:
                 return
 
     async def _reopen(self, error: StoreFull) -> None:
-        """Raises CorruptMetadata, StoreError."""
+        """Open the database again when there is space. Raises CorruptMetadata, StoreError."""
         if not self.awaits_space:
             logger.warning("metadata server waiting for disk space", reason=str(error))
         self.awaits_space = True
@@ -281,7 +281,7 @@ class RaftStorage:
                 return
 
     async def close(self) -> None:
-        """After the tasks of the role have ended."""
+        """Close the database, after the tasks of the role have ended."""
         await self._store.close()
 
 

@@ -130,8 +130,8 @@ class PartitionSnapshots:
                 return await self._publish()
 
     async def run(self, may_export: Callable[[], bool]) -> None:
-        """Until cancelled: look into the repository, and take snapshots as the policy wants while
-        `may_export` says so.
+        """Until cancelled, read the repository regularly, and take the snapshots that are due while
+        `may_export` returns True.
         """
         refresh_at = 0.0
         while True:

@@ -75,7 +75,7 @@ class FoundCredentials:
             return True
 
     async def get_account_id(self) -> str | None:
-        """For endpoints that contain it."""
+        """The account id, which some endpoints contain."""
         return (await self.get_frozen_credentials()).account_id
 
     def get_deferred_property(self, name: str) -> Callable[[], None]:

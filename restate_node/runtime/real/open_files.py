@@ -27,7 +27,7 @@ def raise_open_files() -> None:
 
 
 def open_files_max() -> int:
-    """As allowed now."""
+    """The current limit of open files."""
     if sys.platform == "win32":
         return ENOUGH
     import resource

@@ -109,7 +109,7 @@ def store_error(error: Exception, doing: str) -> StoreError:
 
 @dataclass(slots=True)
 class _Family:
-    """Where the rows of a family live: a column, and what stands before each key in it."""
+    """The column and the key prefix of a family's rows."""
 
     prefix: bytes
     column: ColumnFamily
@@ -147,7 +147,7 @@ class RocksBatch:
             self.raw.delete_range(home.prefix + start, home.prefix + end, home.column)
 
     def large_family(self) -> _Family | None:
-        """Whose rows it has, if it is large and has rows of one family only."""
+        """The family of a large batch whose rows all belong to one family, or None."""
         if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != self.raw.len():
             return None
         ranges = {id(empty) for empty, _, _ in self._changes}
@@ -324,12 +324,12 @@ class RocksStore:
 
     @property
     def is_open(self) -> bool:
-        """It has not been told to close."""
+        """Whether the store is open, and `close` has not been called."""
         return self._closing is None and self._database is not None
 
     @property
     def column_families(self) -> int:
-        """How many RocksDB keeps; families of the port may share one."""
+        """The number of RocksDB's column families. Families of the port may share one."""
         return len(self._columns())
 
     def property_of_database(self, name: str) -> str:
@@ -542,7 +542,7 @@ class RocksStore:
 
 
 def _forget(synced: asyncio.Future[None]) -> None:
-    """Its failure is one of the store, which tells the next caller."""
+    """Ignore the result of a sync. The store reports a failure to its next caller."""
     if not synced.cancelled():
         synced.exception()
 

@@ -197,7 +197,7 @@ class SimMedium:
 
     @property
     def space(self) -> DiskSpace:
-        """As much as its size is free, unless the capacity leaves less."""
+        """The free space: the whole size, or the rest of `capacity_bytes` if that is set."""
         size_bytes = self.options.size_bytes
         if self.capacity_bytes is None:
             return DiskSpace(size_bytes, size_bytes)

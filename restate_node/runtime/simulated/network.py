@@ -54,7 +54,7 @@ Lookup = Callable[[str], tuple[str, ...]]
 
 
 class Knock(Enum):
-    """What a connection attempt meets."""
+    """The result of a connection attempt."""
 
     SILENCE = "silence"
     REFUSED = "refused"
@@ -188,7 +188,7 @@ class SimNetwork:
     # ------------------------------------------------------------ connecting
 
     def knock(self, source: str, address: str, lane: Swimlane) -> Knock:
-        """What an attempt from `source` meets at this moment."""
+        """The result that a connection attempt from `source` would have now."""
         listener = self._transports.get(authority(address))
         if listener is None or not listener.me.machine.powered:
             return Knock.SILENCE

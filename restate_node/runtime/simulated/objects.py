@@ -63,7 +63,7 @@ class ObjectFaults:
 
 @dataclass(frozen=True, slots=True)
 class ObjectOptions:
-    """How fast the service is: exponentially distributed above nothing, and bounded."""
+    """The latency of requests: exponentially distributed, with a maximum."""
 
     request_seconds_mean: float = 0.01
     request_seconds_max: float = 1.0
@@ -120,7 +120,7 @@ class SimBucket:
         return self._position(self.faults.cut_probability, size_bytes)
 
     def short_at(self, size_bytes: int) -> int | None:
-        """Where a read ends in silence."""
+        """The position at which a read ends early without an error, if it does."""
         return self._position(self.faults.short_probability, size_bytes)
 
     def trace(self, text: str) -> None:

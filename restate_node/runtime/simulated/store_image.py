@@ -66,7 +66,7 @@ class SimBatch:
 
     @property
     def size_bytes(self) -> int:
-        """What it adds to the log."""
+        """The bytes that the batch adds to the write-ahead log."""
         return sum(_size(change) for change in self.changes)
 
 
@@ -146,7 +146,7 @@ class StoreImage:
         self.owner = None
 
     def damage(self, batches: int) -> None:
-        """The log is unreadable from a synced batch on: undo so many of those."""
+        """Undo the last synced batches, as if the end of the log were unreadable."""
         assert self.owner is None and not self.pending, "damage shows when a store is opened"
         for _ in range(batches):
             self._undo(self.synced.pop())
