@@ -15,7 +15,7 @@ N ?= 1
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check lint types test test-processes test-units test-simulator test-slow sim bench protos config clean
+.PHONY: help install dev run node cluster check lint types test test-processes test-units test-simulator test-slow sim bench protos config screenshots clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -75,6 +75,9 @@ protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 config: $(VENV)/installed ## write the example files and the generated pages of the manual again
 	$(BIN)/python -m restate_node.node.config.files
 	$(BIN)/python docs/generate.py
+
+screenshots: $(VENV)/installed-dev ## take the pictures of docs/page.md again; needs Chromium
+	$(BIN)/python -m tests.page.screenshots $(ARGS)
 
 install: $(VENV)/installed ## what a node needs, into .venv
 

@@ -21,6 +21,8 @@ from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.operator_service import OperatorHandlers, OperatorSources
+from restate_node.roles.admin.page.activity import Activity
+from restate_node.roles.admin.page.application import PageApplication, PageSources
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.repair_service import RepairService
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
@@ -153,6 +155,24 @@ def admin_api(node: Node) -> AsgiApplication:
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,
+        )
+    )
+
+
+def admin_api_with_page(node: Node) -> AsgiApplication:
+    """The admin API behind the web page, unless the page is disabled."""
+    if node.options.admin.disable_web_ui:
+        return admin_api(node)
+    return PageApplication(
+        PageSources(
+            node_name=node.options.node_name or "",
+            read_only=node.options.admin.web_ui_read_only,
+            rule=_page_rule(node.options),
+            cluster=_started(node.cluster_sources),
+            activity=Activity(_query_engine(node), node.clock),
+            clock=node.clock,
+            ingress=ingress_api(node),
+            admin_api=admin_api(node),
         )
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from restate_node.node.edges import admin_api, ingress_api
+from restate_node.node.edges import admin_api_with_page, ingress_api
 from restate_node.node.node import Node
 from restate_node.roles.admin.rest.exchange import error_answer as admin_error
 from restate_node.roles.http_ingress.answers import error_answer as ingress_error
@@ -72,5 +72,5 @@ def admin_server(
     )
     options = options_within(open_files_max() // ADMIN_PART, limits)
     return HttpServer(
-        "admin API", admin_api(node), admin_error, address, socket_path, options, tls=tls
+        "admin API", admin_api_with_page(node), admin_error, address, socket_path, options, tls=tls
     )

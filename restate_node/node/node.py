@@ -150,6 +150,7 @@ class Node:
         self.controller: Controller | None = None
         self.cluster_ctrl: ClusterCtrl | None = None
         self.query_service: QueryService | None = None
+        self.cluster_sources: ClusterSources | None = None
 
     def has_role(self, role: Role) -> bool:
         return role in self.options.roles
@@ -410,6 +411,7 @@ class Node:
             SnapshotRequests(collector, self.fabric),
         )
         sources = ClusterSources(self.cache, membership, collector, self.client, self.fabric)
+        self.cluster_sources = sources
         self.query_service = QueryService(cluster_engine(sources, self.queries))
         collector.start(self.tasks)
         self.controller.start(self.tasks)

@@ -399,6 +399,10 @@ class AdminOptions:
     disable_cluster_controller: Annotated[
         bool, flag("Serve the API, but never steer the cluster from this node.")
     ] = False
+    disable_web_ui: Annotated[bool, flag("Serve no web page at /ui.")] = False
+    web_ui_read_only: Annotated[
+        bool, flag("The web page shows everything, and changes nothing.")
+    ] = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

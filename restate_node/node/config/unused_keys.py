@@ -100,7 +100,6 @@ UNUSED: Final = {
     ),
     "it belongs to a feature that is missing here": (
         "*experimental-*",
-        "admin.disable-web-ui",
         "admin.storage-accounting-update-interval",
         "disable-controlled-idempotent-sharding",
         "worker.disable-scheduler",

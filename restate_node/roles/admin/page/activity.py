@@ -1,0 +1,130 @@
+"""What services do now: counts, failures, rates and latencies, computed once for all open pages.
+
+Each query is answered from the index of invocations, and reads a bounded number of rows. So the
+cost does not grow with the invocations that are retained. A result says where a bound has cut it.
+The node queries only when a page asks, and at most a fifth of the time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from contextlib import aclosing
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from restate_node.roles.admin.sql.engine import QueryEngine
+from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.runtime.ports import Clock
+from restate_node.types.timestamps import moment_text
+
+Row: TypeAlias = dict[str, Any]
+
+WINDOW_MS: Final = 15 * 60 * 1000
+WINDOW_MS_MIN: Final = 60 * 1000
+BUCKETS: Final = 30
+COMPLETIONS_MAX: Final = 1000
+FAILURES_MAX: Final = 200
+FRESH_S: Final = 1.5
+IDLE_FACTOR: Final = 4
+
+_COUNTS: Final = """
+    select target_service_name as service, status, count(*) as count
+    from sys_invocation group by target_service_name, status"""
+_COMPLETIONS: Final = """
+    select target_service_name as service, completion_result as result,
+        cast(completed_at as bigint) as end_ms,
+        cast(coalesce(scheduled_start_at, created_at) as bigint) as start_ms
+    from sys_invocation_status where status = 'completed' and completed_at >= '{since}'
+    order by modified_at desc limit {limit}"""
+_FAILURES: Final = """
+    select id, status, target_service_name as service, target_handler_name as handler,
+        coalesce(pinned_deployment_id, last_attempt_deployment_id) as deployment,
+        left(split_part(coalesce(completion_failure, last_failure), chr(10), 1), 200) as message
+    from sys_invocation where {condition} order by modified_at desc limit {limit}"""
+
+
+class Activity:
+    """The latest summary of one admin node."""
+
+    def __init__(self, engine: QueryEngine, clock: Clock) -> None:
+        self._engine = engine
+        self._clock = clock
+        self._lock = asyncio.Lock()
+        self._summary: Row | None = None
+        self._expires_at = 0.0
+        self._cost_s = 0.0
+
+    async def summary(self) -> Row:
+        """Raises QueryError."""
+        async with self._lock:
+            began = self._clock.monotonic()
+            if self._summary is None or began >= self._expires_at:
+                self._summary = await self._read()
+                cost_s = self._clock.monotonic() - began
+                # One slow round, such as the start of the SQL engine, must not delay the next.
+                idle_s = max(FRESH_S, IDLE_FACTOR * min(cost_s, self._cost_s))
+                self._expires_at, self._cost_s = began + cost_s + idle_s, cost_s
+            return self._summary
+
+    async def _read(self) -> Row:
+        now_ms = self._clock.unix_ms()
+        since = moment_text(now_ms - WINDOW_MS)
+        counts = await self._rows(_COUNTS)
+        completions = await self._rows(_COMPLETIONS.format(since=since, limit=COMPLETIONS_MAX))
+        failures: list[Row] = []
+        for condition in (
+            "status in ('backing-off', 'paused')",
+            f"status = 'completed' and completion_result = 'failure' and completed_at >= '{since}'",
+        ):
+            sql = _FAILURES.format(condition=condition, limit=FAILURES_MAX)
+            failures += failure_groups(await self._rows(sql))
+        return {"counts": counts, "failures": failures, "traffic": traffic(completions, now_ms)}
+
+    async def _rows(self, sql: str) -> list[Row]:
+        async with aclosing(self._engine.query(sql, ResultFormat.JSON)) as chunks:
+            return msgspec.json.decode(b"".join([chunk async for chunk in chunks]))["rows"]
+
+
+def failure_groups(rows: list[Row]) -> list[Row]:
+    """The first row of each kind of failure, with the size of its group; the largest first."""
+    groups: defaultdict[tuple[Any, ...], list[Row]] = defaultdict(list)
+    for row in rows:
+        kind = map(row.get, ("status", "service", "handler", "deployment", "message"))
+        groups[tuple(kind)].append(row)
+    return [
+        group[0] | {"count": len(group), "at_least": len(rows) >= FAILURES_MAX}
+        for group in sorted(groups.values(), key=len, reverse=True)
+    ]
+
+
+def traffic(completions: list[Row], now_ms: int) -> Row:
+    """Figures of all services and of each. The window begins at the oldest of the rows."""
+    span_ms = max((now_ms - row["end_ms"] for row in completions), default=WINDOW_MS)
+    window_ms = max(span_ms, 1 if len(completions) >= COMPLETIONS_MAX else WINDOW_MS_MIN)
+    services: defaultdict[str, list[Row]] = defaultdict(list)
+    for row in completions:
+        services[row["service"]].append(row)
+    return {
+        "window_ms": window_ms,
+        "all": _figures(completions, now_ms, window_ms),
+        "services": [
+            {"service": name} | _figures(rows, now_ms, window_ms) for name, rows in services.items()
+        ],
+    }
+
+
+def _figures(rows: list[Row], now_ms: int, window_ms: int) -> Row:
+    completed, failed = [0] * BUCKETS, [0] * BUCKETS
+    for row in rows:
+        age = min(BUCKETS - 1, max(0, now_ms - row["end_ms"]) * BUCKETS // window_ms)
+        completed[-1 - age] += 1
+        failed[-1 - age] += row["result"] == "failure"
+    latencies = sorted(max(0, row["end_ms"] - row["start_ms"]) for row in rows)
+    return {
+        "completed": completed,
+        "failed": failed,
+        "p50_ms": latencies[len(rows) // 2] if rows else None,
+        "p99_ms": latencies[len(rows) * 99 // 100] if rows else None,
+    }

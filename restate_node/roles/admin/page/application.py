@@ -1,0 +1,153 @@
+"""Serves the page, in front of the admin API.
+
+    GET  /                       redirects browsers to the page
+    GET  /ui/…                   page.files
+    POST /ui/api/cluster         page.cluster_map, page.peers
+    POST /ui/api/activity        page.activity
+    POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
+    POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
+    any other path               the admin API, which the page uses for everything else
+
+The routes below `/ui/api` are private to the page. They use POST because browsers then send
+`Origin`, which `rest.web_pages` checks. All addresses are relative, so a proxy may add a prefix.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Annotated, Final
+from urllib.parse import quote, urlencode
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from restate_node.protocol.partition.object_state import state_version
+from restate_node.protocol.partition.tables import StateEntry, StateOwner
+from restate_node.roles.admin.page.activity import Activity
+from restate_node.roles.admin.page.cluster_map import cluster_map
+from restate_node.roles.admin.page.files import file_response
+from restate_node.roles.admin.page.peers import AdminPeers
+from restate_node.roles.admin.rest.exchange import RequestRefused, answering, json_response, read
+from restate_node.roles.admin.rest.web_pages import HARMLESS_METHODS, PageRule
+from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.sql.errors import QueryError
+from restate_node.runtime.ports import Clock
+
+_ONLY_READS: Final = re.compile(r"(/v\d)?/query|/ui/api/(cluster|activity)")
+_SENT_HEADERS: Final = frozenset(
+    (b"content-type", b"content-length", b"idempotency-key", b"x-restate-limit-key")
+)
+"""A handler must not get the cookies and credentials of an operator."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PageSources:
+    """What the page shows and calls."""
+
+    node_name: str
+    read_only: bool
+    rule: PageRule
+    cluster: ClusterSources
+    activity: Activity
+    clock: Clock
+    ingress: ASGIApp
+    admin_api: ASGIApp
+
+
+class _State(msgspec.Struct):
+    state: dict[str, list[Annotated[int, msgspec.Meta(ge=0, le=255)]]]
+
+
+class PageApplication:
+    """The ASGI application of the admin port, unless the page is disabled."""
+
+    def __init__(self, sources: PageSources) -> None:
+        self._sources = sources
+        self._peers = AdminPeers(sources.node_name, sources.cluster)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        answer = self._sources.admin_api
+        if scope["type"] == "http":
+            answer = await self._route(Request(scope, receive))
+        await answer(scope, receive, send)
+
+    async def _route(self, request: Request) -> ASGIApp:
+        if (objection := self._objection(request)) is not None:
+            return json_response(403, {"message": objection, "restate_code": None})
+        match request.method, request.scope["path"]:
+            case "GET" | "HEAD", "/" if "text/html" in request.headers.get("accept", ""):
+                return RedirectResponse("ui/")
+            case "GET" | "HEAD", "/ui":
+                return RedirectResponse("ui/")
+            case "GET" | "HEAD", str(path) if path.startswith("/ui/"):
+                return await self._file(request, path.removeprefix("/ui/"))
+            case "POST", "/ui/api/cluster":
+                return await self._cluster()
+            case "POST", "/ui/api/activity":
+                return await answering(self._activity)(request)
+            case "POST", "/ui/api/state-version":
+                return await answering(_state_version)(request)
+            case "POST", "/ui/api/send":
+                return self._send
+            case _:
+                return self._sources.admin_api
+
+    def _objection(self, request: Request) -> str | None:
+        reads = request.method in HARMLESS_METHODS or _ONLY_READS.fullmatch(request.scope["path"])
+        if self._sources.read_only and "origin" in request.headers and not reads:
+            return "the web page is read-only on this node: unset admin.web-ui-read-only"
+        return self._sources.rule.objection(request.method, request.headers.raw)
+
+    @property
+    def _fingerprint(self) -> str:
+        return str(self._sources.cluster.metadata.nodes.value.cluster_fingerprint)
+
+    async def _file(self, request: Request, name: str) -> Response:
+        """With `?cluster=`, the page of a dead node asks whether this node is one of its peers."""
+        if request.query_params.get("cluster", self._fingerprint) != self._fingerprint:
+            return Response(status_code=404)
+        peers = () if name else (await self._peers.addresses()).values()
+        return file_response(name or "index.html", request.headers.get("if-none-match"), peers)
+
+    async def _cluster(self) -> Response:
+        sources, metadata = self._sources, self._sources.cluster.metadata
+        state = await sources.cluster.collector.settled()
+        nodes, table = metadata.nodes.value, metadata.partition_table.value
+        about = {
+            "node": sources.node_name,
+            "fingerprint": self._fingerprint,
+            "peers": await self._peers.addresses(),
+            "read_only": sources.read_only,
+            "schema_version": metadata.schema.value.version,
+            "now_ms": sources.clock.unix_ms(),
+        }
+        return json_response(200, about | cluster_map(nodes, table, metadata.logs.value, state))
+
+    async def _activity(self, _: Request) -> Response:
+        try:
+            return json_response(200, await self._sources.activity.summary())
+        except QueryError as error:
+            raise RequestRefused(503, str(error)) from None
+
+    async def _send(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass the request to the ingress as a send. The ingress checks all of it."""
+        given = Request(scope).query_params
+        segments = ["restate", *(["scope", given["scope"]] if "scope" in given else []), "send"]
+        segments += [given[name] for name in ("service", "key", "handler") if name in given]
+        path = "".join(f"/{quote(segment, safe='')}" for segment in segments)
+        query = urlencode({"delay": given["delay"]}, quote_via=quote) if "delay" in given else ""
+        rewritten = {
+            "raw_path": path.encode(),
+            "query_string": query.encode(),
+            "headers": [header for header in scope["headers"] if header[0] in _SENT_HEADERS],
+        }
+        await self._sources.ingress({**scope, **rewritten}, receive, send)
+
+
+async def _state_version(request: Request) -> Response:
+    state, any_owner = (await read(request, _State)).state, StateOwner(0, "", "")
+    entries = (StateEntry(any_owner, name, bytes(state[name])) for name in sorted(state))
+    return json_response(200, {"version": state_version(entries)})

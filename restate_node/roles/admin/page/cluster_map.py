@@ -1,0 +1,94 @@
+"""The cluster as the page draws it: nodes, partitions with their replicas, and logs.
+
+Pure. It uses only what an admin node has in memory, so the map also works while partitions have no
+leader and the metadata servers have no majority. `static/problems.js` puts it into sentences.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from restate_node.protocol.log.quorum import NodesetChecker
+from restate_node.roles.admin.cluster_state import AliveNode, ClusterState, NodeEntry
+from restate_node.types.ids import PartitionId
+from restate_node.types.logs import Chain, Logs, ReplicatedSegment
+from restate_node.types.nodes import Node, NodesConfiguration, Role
+from restate_node.types.partitions import PartitionTable
+from restate_node.types.processor_messages import ReplayStatus, RunMode
+
+
+def cluster_map(
+    nodes: NodesConfiguration, table: PartitionTable, logs: Logs, state: ClusterState
+) -> dict[str, Any]:
+    """The map, for JSON."""
+    alive, replication = state.alive(), table.replication
+    workers = len(nodes.with_role(Role.WORKER))
+    return {
+        "name": nodes.cluster_name,
+        "replicas_wanted": workers if replication is None else replication.copies,
+        "nodes": [_node(node, state.nodes.get(node.id)) for node in nodes.members()],
+        "partitions": [
+            _partition(number, alive)
+            | {"log": _log(logs.chains.get(partition.log_id), nodes, alive)}
+            for number, partition in sorted(table.partitions.items())
+        ],
+    }
+
+
+def _node(node: Node, entry: NodeEntry | None) -> dict[str, Any]:
+    configured = {
+        "id": node.id,
+        "name": node.name,
+        "address": node.address,
+        "version": node.binary_version,
+        "roles": sorted(role.value for role in node.roles),
+        "storage_state": node.storage_state.value,
+        "worker_state": node.worker_state.value,
+        "metadata_state": node.metadata_server_state.value,
+    }
+    if not isinstance(entry, AliveNode):
+        return configured | {"alive": False, "last_seen_ms": entry and entry.last_seen_ms}
+    return configured | {
+        "alive": True,
+        "uptime_s": entry.uptime_s,
+        "disk_is_full": entry.disk_is_full,
+        "clock_ahead_ms": entry.clock_ahead_ms,
+    }
+
+
+def _partition(partition: PartitionId, alive: Sequence[AliveNode]) -> dict[str, Any]:
+    """The lag of a replica is its distance to the last record that any replica knows of."""
+    replicas = {n.node.id: n.processors[partition] for n in alive if partition in n.processors}
+    known = (max(s.applied_lsn or 0, (s.target_tail_lsn or 1) - 1) for s in replicas.values())
+    last_lsn = max(known, default=0)
+    leaders = (node for node, s in replicas.items() if s.effective_mode is RunMode.LEADER)
+    return {
+        "id": partition,
+        "leader": max(leaders, key=lambda node: replicas[node].observed_epoch or 0, default=None),
+        "last_lsn": last_lsn,
+        "replicas": [
+            {
+                "node": node,
+                "lag": last_lsn - (status.applied_lsn or 0),
+                "active": status.replay_status is ReplayStatus.ACTIVE,
+            }
+            for node, status in replicas.items()
+        ],
+    }
+
+
+def _log(
+    chain: Chain | None, nodes: NodesConfiguration, alive: Sequence[AliveNode]
+) -> dict[str, Any] | None:
+    """None unless the log has an open replicated segment."""
+    if chain is None or not isinstance(chain.tail, ReplicatedSegment):
+        return None
+    params = chain.tail.params
+    quorum = NodesetChecker(params.nodeset, nodes, params.replication)
+    return {
+        "sequencer": params.sequencer.id,
+        "nodeset": sorted(params.nodeset),
+        "replication": str(params.replication),
+        "writable": quorum.write_quorum(n.node.id for n in alive if n.node.id in quorum.writable),
+    }

@@ -1,0 +1,239 @@
+// Cancel, kill, pause, resume, restart and purge, each with a preview of what it will do.
+
+import { go, search, toInvocation } from "./address.js";
+import { query, request, sql, Unreachable } from "./api.js";
+import { openDialog } from "./dialog.js";
+import { h, redraw } from "./dom.js";
+import { count } from "./format.js";
+import { deploymentOf, mayWrite, serviceNamed } from "./session.js";
+import { invocationLink, statusBadge } from "./status.js";
+import { button, checkbox, notice, select, snippet, toast } from "./widgets.js";
+
+const REACHED_MAX = 100;
+const BULK_MAX = 1000;
+const ACTIVE = ["ready", "running", "backing-off", "suspended"];
+export const UNFINISHED = [...ACTIVE, "paused", "pending", "scheduled"];
+
+const RESTART = {
+  verb: "Restart",
+  path: "restart-as-new",
+  statuses: ["completed"],
+  done: "This is the new invocation.",
+  effect: "A new invocation starts with the same input, on the newest deployment.",
+};
+const ACTIONS = [
+  {
+    verb: "Resume",
+    path: "resume",
+    statuses: ["paused"],
+    done: "Resumed.",
+    effect: "The handler continues where it stopped. Completed steps do not run again.",
+  },
+  {
+    verb: "Retry now",
+    path: "resume",
+    statuses: ["backing-off"],
+    done: "The next attempt has started.",
+    effect: "The next attempt starts at once. Completed steps do not run again.",
+  },
+  {
+    verb: "Pause",
+    path: "pause",
+    statuses: ACTIVE,
+    done: "Paused.",
+    effect: "No attempt runs until you resume. A key stays locked, and callers keep waiting.",
+  },
+  {
+    verb: "Cancel",
+    path: "cancel",
+    statuses: UNFINISHED,
+    reachesCalls: true,
+    done: "Cancellation sent. The status changes when the handler has ended.",
+    effect: "The handler gets an error and can undo its work. If it has not begun, it never will.",
+  },
+  {
+    verb: "Kill",
+    path: "kill",
+    statuses: UNFINISHED,
+    reachesCalls: true,
+    isDangerous: true,
+    done: "Killed.",
+    effect: "The handler stops at once and undoes nothing. Its work may stay half done.",
+  },
+  RESTART,
+  {
+    verb: "Purge",
+    path: "purge",
+    statuses: ["completed"],
+    isDangerous: true,
+    done: "Purged.",
+    effect: "Result and journal are deleted. The same idempotency or workflow key can run again.",
+  },
+];
+
+const perform = ({ path }, id, parameters = {}) =>
+  request("PATCH", `invocations/${id}/${path}${search(parameters)}`);
+
+const listOf = (invocations) =>
+  h(
+    "ul.list",
+    invocations.map((one) => h("li.row", invocationLink(one), statusBadge(one))),
+  );
+
+const effectOf = (action, from) => [
+  action.isDangerous ? notice("bad", action.effect) : h("p", action.effect),
+  action === RESTART &&
+    notice(
+      "warn",
+      from
+        ? `It keeps the entries 0 to ${from} with their results. Every later step runs again.`
+        : "Every step runs again, with its side effects.",
+    ),
+];
+
+function isPossible(action, invocation) {
+  if (!mayWrite() || !action.statuses.includes(invocation.status)) return false;
+  const handlers = serviceNamed(invocation.target_service_name)?.handlers;
+  const handler = handlers?.find(({ name }) => name === invocation.target_handler_name);
+  return action !== RESTART || (invocation.journal_size > 0 && handler?.ty !== "Workflow");
+}
+
+export const actionButtons = (invocation) =>
+  ACTIONS.map(
+    (action) =>
+      isPossible(action, invocation) &&
+      button(`${action.verb}…`, () => confirm(action, invocation), {
+        class: action.path === "resume" && "primary",
+      }),
+  );
+
+export const restartButton = (invocation, { index }) =>
+  index > 0 &&
+  isPossible(RESTART, invocation) &&
+  button("Restart from this step…", () => confirm(RESTART, invocation, index - 1), {
+    class: "small",
+  });
+
+function confirm(action, invocation, from) {
+  const pinned = invocation.pinned_deployment_id;
+  const latest = serviceNamed(invocation.target_service_name)?.deployment_id;
+  const isOutdated = action.path === "resume" && pinned && latest && pinned !== latest;
+  const parameters = { from, deployment: isOutdated ? "keep" : null };
+  openDialog({
+    title: `${action.verb}: ${invocation.target}`,
+    verb: action.verb === "Cancel" ? "Cancel invocation" : action.verb,
+    isDangerous: action.isDangerous,
+    preview: () => action.reachesCalls && openCalls(invocation.id),
+    render: (calls) => [
+      effectOf(action, from),
+      calls && reach(calls),
+      isOutdated && deploymentChoice(parameters, pinned, latest),
+    ],
+    async act() {
+      // Only an invocation that does not run can move to another deployment.
+      if (parameters.deployment === "latest") await perform({ path: "pause" }, invocation.id);
+      const answer = await perform(action, invocation.id, parameters);
+      if (answer?.new_invocation_id) go(toInvocation(answer.new_invocation_id));
+      toast(action.done);
+    },
+  });
+}
+
+const mismatchNotice = () =>
+  notice(
+    "warn",
+    "The new code must make the recorded steps in the same order, or fail with RT0016.",
+  );
+
+function deploymentChoice(parameters, pinned, latest) {
+  const place = (id) => deploymentOf(id)?.uri ?? id;
+  return [
+    h("p", h("strong", "The service has a newer deployment."), " If it has your fix, choose it."),
+    select("Deployment", parameters, "deployment", [
+      ["keep", `The same: ${place(pinned)}`],
+      ["latest", `The newest: ${place(latest)}`],
+    ]),
+    parameters.deployment === "latest" && mismatchNotice(),
+  ];
+}
+
+/** The unfinished calls below an invocation, level by level. */
+async function openCalls(id) {
+  const found = new Map();
+  let callers = [id];
+  while (callers.length && found.size < REACHED_MAX) {
+    const calls = await query(sql`select invoked_id from sys_journal
+      where id in ${callers} and entry_type = 'Command: Call'`);
+    const ids = calls.map((call) => call.invoked_id).filter((id) => id && !found.has(id));
+    callers = [];
+    while (ids.length && found.size < REACHED_MAX) {
+      const open = await query(sql`select id, target, status from sys_invocation
+        where id in ${ids.splice(-REACHED_MAX)} and status <> 'completed'`);
+      open.forEach((call) => found.set(call.id, call));
+      callers.push(...open.map((call) => call.id));
+    }
+  }
+  return [...found.values()];
+}
+
+function reach(calls) {
+  if (!calls.length) return h("p", "It waits for no other call. Calls that it only sent go on.");
+  const amount = `${calls.length >= REACHED_MAX ? "at least " : ""}${count(calls.length, "call")}`;
+  return [
+    h("p", `This also reaches ${amount} below it. Calls that it only sent go on.`),
+    listOf(calls),
+  ];
+}
+
+/** Buttons for all invocations that match `condition`; `rows` are those that the user sees. */
+export const bulkButtons = (rows, condition) =>
+  ACTIONS.map(
+    (action) =>
+      mayWrite() &&
+      rows.some(({ status }) => action.statuses.includes(status)) &&
+      button(`${action.verb}…`, () => confirmBulk(action, condition), { class: "small" }),
+  );
+
+function confirmBulk(action, condition) {
+  const where = sql`${condition} and status in ${action.statuses}`;
+  const [form, tried, errors] = [{}, new Set(), []];
+  openDialog({
+    title: `${action.verb}: all that match`,
+    verb: `${action.verb.split(" ")[0]} all`,
+    isDangerous: action.isDangerous,
+    preview: () =>
+      query(sql`select id, target, status, completion_result from sys_invocation
+      where ${where} order by created_at desc limit ${BULK_MAX}`),
+    render: (rows) => [
+      snippet(String(where)),
+      h(
+        "p",
+        "This changes ",
+        h("strong", count(rows.length, "invocation")),
+        rows.length === BULK_MAX && " (the newest; there may be more)",
+        action.reachesCalls && " and the calls that they wait for",
+        ". For example:",
+      ),
+      listOf(rows.slice(0, 3)),
+      effectOf(action),
+      action.verb === "Resume" && checkbox("Move them to the newest deployment", form, "moves"),
+      form.moves && mismatchNotice(),
+      tried.size > 0 && h("p", `${tried.size} of ${rows.length} sent. Close stops the rest.`),
+    ],
+    async act(rows) {
+      const shown = document.querySelector("dialog");
+      // A second click must not restart or cancel an invocation twice.
+      for (const { id } of rows.filter(({ id }) => !tried.has(id))) {
+        if (!shown.open) break;
+        tried.add(id);
+        await perform(action, id, { deployment: form.moves ? "latest" : null }).catch((error) => {
+          if (error instanceof Unreachable) throw error;
+          errors.push(error);
+        });
+        redraw();
+      }
+      if (errors.length) throw new Error(`${errors.length} refused, such as: ${errors[0].message}`);
+      toast(`${action.verb}: sent to ${count(tried.size, "invocation")}.`);
+    },
+  });
+}

@@ -1,0 +1,71 @@
+// Requests to the node that served the page. Paths are relative to its admin API.
+
+const ANSWER_BYTES_MAX = 16 * 1024 * 1024;
+const TIMEOUT_MS = 75_000; // The node ends a query earlier, and says why.
+
+/** The node did not answer. A change may have happened nevertheless. */
+export class Unreachable extends Error {}
+
+/** Returns the JSON of the answer. A `body` that is a string is sent as it is. */
+export async function request(method, path, body, options = {}) {
+  const { headers, reviver, signal = AbortSignal.timeout(TIMEOUT_MS) } = options;
+  const content = body === undefined ? {} : { "content-type": "application/json" };
+  const wanted = new Request(`../${path}`, {
+    method,
+    signal,
+    headers: { accept: "application/json", ...content, ...headers },
+    body: typeof body === "string" ? body : JSON.stringify(body),
+  });
+  const response = await fetch(wanted).catch(() => {
+    throw new Unreachable("The node did not answer.");
+  });
+  const text = await boundedText(response);
+  const isJson = response.headers.get("content-type")?.includes("json");
+  const answer = isJson && text ? JSON.parse(text, reviver) : null;
+  if (response.ok) return answer;
+  throw new Error(answer?.message ?? `The request failed with status ${response.status}.`);
+}
+
+async function boundedText(response) {
+  const reader = response.body?.getReader();
+  if (!reader) return "";
+  const chunks = [];
+  for (let size = 0; size <= ANSWER_BYTES_MAX; size += chunks.at(-1).length) {
+    const { done, value } = await reader.read().catch(() => {
+      throw new Error("The answer broke off: it was too large, or a node failed.");
+    });
+    if (done) return new Blob(chunks).text();
+    chunks.push(value);
+  }
+  await reader.cancel();
+  throw new Error("The answer is too large for this page.");
+}
+
+let lastQuery = Promise.resolve();
+
+/** Runs one query at a time: for a second one, the node would have to start another process. */
+export function inTurn(send) {
+  lastQuery = lastQuery.then(send, send);
+  return lastQuery;
+}
+
+export async function query(statement, options) {
+  const body = { query: String(statement) };
+  return (await inTurn(() => request("POST", "query", body, options))).rows;
+}
+
+class Sql extends String {}
+
+/** sql`… where id = ${id}` quotes each value, unless the value is SQL itself. */
+export const sql = (parts, ...values) => new Sql(String.raw({ raw: parts }, ...values.map(quoted)));
+
+function quoted(value) {
+  if (value instanceof Sql || typeof value === "number") return value;
+  if (Array.isArray(value)) return `(${value.map(quoted).join(", ")})`;
+  return `'${String(value).replaceAll("'", "''")}'`;
+}
+
+/** The conjunction of those conditions that are given. */
+export const all = (...conditions) => new Sql(conditions.filter(Boolean).join(" and ") || "true");
+
+export const inScope = (scope) => (scope ? sql`scope = ${scope}` : sql`scope is null`);

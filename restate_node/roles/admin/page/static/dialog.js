@@ -1,0 +1,51 @@
+// The one modal dialog. Each change shows its consequences here before it happens.
+
+import { Unreachable } from "./api.js";
+import { h, redraw } from "./dom.js";
+import { refresh } from "./poller.js";
+import { button, failure, loading, task } from "./widgets.js";
+
+let shown = null;
+let opened = 0;
+
+/** `preview` loads what `render` shows. The button `verb` passes the same to `act`. */
+export function openDialog({ title, verb, isDangerous, preview, render, act }) {
+  const own = { key: ++opened, title, verb, isDangerous, render };
+  own.previewing = task(async () => (own.data = await preview?.()));
+  own.acting = task(async () => {
+    await act(own.data).finally(refresh);
+    if (shown === own) closeDialog();
+  });
+  shown = own;
+  own.previewing.run();
+  redraw();
+}
+
+export const closeDialog = () => document.querySelector("dialog")?.close();
+
+export function dialog() {
+  if (!shown) return null;
+  const { key, title, verb, isDangerous, render, data, previewing, acting } = shown;
+  const isReady = !previewing.isRunning && !previewing.error;
+  const onclose = () => shown?.key === key && (shown = null);
+  return h(
+    "dialog",
+    { key, "aria-label": title, onclose },
+    h("h2", title),
+    h(
+      ".stack",
+      isReady ? render(data) : (failure(previewing.error) ?? loading()),
+      failure(acting.error),
+      acting.error instanceof Unreachable && h("p", "The change may have happened. Check first."),
+    ),
+    h(
+      "footer.actions",
+      button("Close", closeDialog, { autofocus: true }),
+      verb &&
+        button(verb, acting.run, {
+          class: isDangerous ? "danger" : "primary",
+          disabled: !isReady || acting.isRunning,
+        }),
+    ),
+  );
+}

@@ -1,0 +1,72 @@
+// Numbers, durations and payloads as text.
+
+export const number = (value) => value.toLocaleString("en", { maximumFractionDigits: 1 });
+export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const sum = (values) => values.reduce((total, value) => total + value, 0);
+export const shortId = (id) => `${id.slice(0, 8)}…${id.slice(-5)}`;
+export const firstLine = (text = "") => text.split("\n", 1)[0].slice(0, 300);
+
+const UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000 });
+
+export function duration(ms) {
+  const [unit, size] = UNITS.find(([, size]) => ms >= size) ?? ["ms", 1];
+  const value = Math.max(0, ms / size);
+  return `${number(value < 10 ? value : Math.round(value))}\u00a0${unit}`;
+}
+
+export function size(bytes) {
+  if (bytes < 1024) return `${bytes}\u00a0B`;
+  return bytes < 2 ** 20
+    ? `${number(bytes / 1024)}\u00a0KiB`
+    : `${number(bytes / 2 ** 20)}\u00a0MiB`;
+}
+
+export const fromHex = (hex) => (hex.match(/\w\w/g) ?? []).map((pair) => parseInt(pair, 16));
+export const toHex = (bytes) => bytes.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
+
+/** Bytes as JSON if they are JSON, else as text, else in hexadecimal. */
+export function decode(bytes) {
+  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(Uint8Array.from(bytes));
+  if (/[\0-\x08\x0e-\x1f\ufffd]/.test(text)) return { kind: "bytes", text: toHex(bytes) };
+  return jsonError(text) ? { kind: "text", text } : { kind: "JSON", text: indented(text) };
+}
+
+/** The reverse of `decode`. Throws if the text is not of that kind. */
+export function encode({ kind, text }) {
+  if (kind === "bytes") {
+    if (!/^(\s*[0-9a-f]{2})*\s*$/i.test(text)) throw new Error("Write two hex digits per byte.");
+    return fromHex(text);
+  }
+  if (kind === "JSON" && jsonError(text)) throw new Error(jsonError(text));
+  return [...new TextEncoder().encode(kind === "JSON" ? compact(text) : text)];
+}
+
+export function jsonError(text) {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return `This is not JSON (a text needs "double quotes"): ${error.message}`;
+  }
+}
+
+// JSON is laid out by its tokens, because JSON.parse would round large integers.
+const tokens = (json) => json.match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:]+/g);
+const INDENT_MAX = 20;
+
+export const compact = (json) => tokens(json).join("");
+
+export function indented(json) {
+  let depth = 0;
+  const line = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`;
+  const place = (token) => {
+    const [opens, closes] = [/^[{[]$/.test(token), /^[}\]]$/.test(token)];
+    depth += opens - closes;
+    if (opens || token === ",") return token + line();
+    if (closes) return line() + token;
+    return token === ":" ? ": " : token;
+  };
+  return tokens(json).map(place).join("");
+}
+
+export const shellWord = (text) => `'${text.replaceAll("'", "'\\''")}'`;

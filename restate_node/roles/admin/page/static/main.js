@@ -1,0 +1,154 @@
+// The frame of the page. It opens the view that the address names, and keeps it up to date.
+//
+// A view is a function of the address. It returns an object with:
+//   title       for the tab
+//   render()    describes the view from what is loaded
+//   load()      optional: reads from the node, and is repeated while the view is open
+//   hasDraft()  optional: whether leaving would lose what the user has typed
+
+import { current, go, to, toInvocation } from "./address.js";
+import { Unreachable } from "./api.js";
+import { closeDialog, dialog } from "./dialog.js";
+import { h, mount, redraw } from "./dom.js";
+import { moveToPeer, silenceNotice, takeFormerNode } from "./failover.js";
+import { onKey, showKeys } from "./keys.js";
+import { Poller } from "./poller.js";
+import { health } from "./problems.js";
+import { loadSession, serviceNamed, session } from "./session.js";
+import { keep, recall } from "./storage.js";
+import { clusterView } from "./views/cluster.js";
+import { invocationView } from "./views/invocation.js";
+import { invocationsView } from "./views/invocations.js";
+import { overview } from "./views/overview.js";
+import { registerView } from "./views/register.js";
+import { serviceView } from "./views/service.js";
+import { servicesView } from "./views/services.js";
+import { sqlView } from "./views/sql.js";
+import { stateView } from "./views/state.js";
+import { badge, button, empty, failure, link, loading, tag, toast, toasts } from "./widgets.js";
+
+const SECTIONS = [
+  { path: "", label: "Overview", list: overview },
+  { path: "invocations", label: "Invocations", list: invocationsView, one: invocationView },
+  { path: "services", label: "Services", list: servicesView, one: serviceView },
+  { path: "state", label: "State", list: stateView },
+  { path: "cluster", label: "Cluster", list: clusterView },
+  { path: "sql", label: "SQL", list: sqlView },
+  { path: "register", list: registerView },
+];
+const MISSES_MAX = 2;
+
+let view = null;
+let viewPoller = null;
+let visits = 0;
+let misses = 0;
+
+const notFound = () => ({
+  title: "Not found",
+  render: () => empty("There is no such view", link(to(""), "Go to the overview")),
+});
+
+function openView() {
+  if (!session.cluster) return;
+  const { section, name, parameters } = current();
+  const found = SECTIONS.find(({ path }) => path === section);
+  view = (name ? found?.one?.(name, parameters) : found?.list(parameters)) ?? notFound();
+  viewPoller?.stop();
+  viewPoller = view.load && new Poller(view.load);
+  document.title = `${view.title} · ${session.cluster.name}`;
+  closeDialog();
+  if (visits++) document.querySelector("main").focus();
+  scrollTo(0, 0);
+  redraw();
+}
+
+async function watchNode() {
+  try {
+    await loadSession();
+    misses = 0;
+  } catch (error) {
+    if (error instanceof Unreachable && ++misses >= MISSES_MAX && !view?.hasDraft?.()) moveToPeer();
+    throw error;
+  }
+  if (view) return;
+  const former = takeFormerNode();
+  if (former) toast(`${former.name} stopped answering. You are now at ${session.cluster.node}.`);
+  openView();
+}
+
+function find({ target: form }) {
+  const text = form.elements.text.value.trim();
+  form.reset();
+  if (/^inv_\w+$/.test(text)) go(toInvocation(text));
+  else go(to("invocations", serviceNamed(text) ? { service: text } : { text }));
+}
+
+function switchTheme() {
+  const { dataset } = document.documentElement;
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  const wanted = (dataset.theme || system) === "dark" ? "light" : "dark";
+  dataset.theme = wanted === system ? "" : wanted;
+  keep("theme", dataset.theme);
+}
+
+function topBar() {
+  const { cluster } = session;
+  const tab = ({ path, label }) =>
+    label &&
+    h("a", { href: to(path), "aria-current": path === current().section && "page" }, label);
+  const tool = (sign, title, action) =>
+    button(sign, action, { class: "icon", title, "aria-label": title });
+  return h(
+    "header.top",
+    h(
+      "a.brand",
+      { href: to("") },
+      h("img", { src: "icon.svg", alt: "" }),
+      h("span", cluster?.name ?? "restate-node"),
+    ),
+    h("nav", SECTIONS.map(tab)),
+    h(
+      "form",
+      { role: "search", onsubmit: find },
+      h("input", {
+        name: "text",
+        "aria-label": "Search",
+        placeholder: "Id, key, service or failure",
+        autocomplete: "off",
+      }),
+      h("kbd", "/"),
+    ),
+    h(
+      ".actions",
+      cluster?.read_only && tag("read-only"),
+      cluster &&
+        link(
+          to("cluster"),
+          nodePoller.error ? badge("bad", "No answer") : badge(...health(cluster)),
+        ),
+      tool("◐", "Switch between light and dark", switchTheme),
+      tool("?", "Keyboard shortcuts", showKeys),
+    ),
+  );
+}
+
+function page() {
+  const isSilent = session.cluster && nodePoller.error instanceof Unreachable;
+  return [
+    topBar(),
+    h(
+      "main.stack",
+      { tabindex: -1 },
+      isSilent ? silenceNotice() : failure(nodePoller.error ?? viewPoller?.error),
+      [h(".stack", { key: visits }, view ? view.render() : loading())],
+    ),
+    [dialog()],
+    toasts(),
+  ];
+}
+
+document.documentElement.dataset.theme = recall("theme") ?? "";
+mount(document.getElementById("page"), page);
+const nodePoller = new Poller(watchNode);
+addEventListener("hashchange", openView);
+addEventListener("keydown", (event) => onKey(event, view?.hasDraft?.()));

@@ -1,0 +1,31 @@
+// What all views share: the cluster map, the registered services, and the node's clock.
+
+import { request } from "./api.js";
+
+const SILENT_AFTER_MS = 5000;
+const CLOCK_TOLERANCE_MS = 1000;
+let clockOffsetMs = 0;
+
+export const session = { cluster: null, version: null, services: [], deployments: [] };
+
+/** The time of the node, which wrote all times that the page shows. */
+export const now = () => Date.now() + clockOffsetMs;
+
+export const mayWrite = () => !session.cluster.read_only;
+export const serviceNamed = (name) => session.services.find((service) => service.name === name);
+export const deploymentOf = (id) => session.deployments.find((known) => known.id === id);
+
+/** Reads the services only when they have changed, because there may be thousands. */
+export async function loadSession() {
+  const signal = AbortSignal.timeout(SILENT_AFTER_MS);
+  const cluster = await request("POST", "ui/api/cluster", undefined, { signal });
+  if (Math.abs(cluster.now_ms - now()) > CLOCK_TOLERANCE_MS) {
+    clockOffsetMs = cluster.now_ms - Date.now();
+  }
+  if (["schema_version", "fingerprint"].some((name) => cluster[name] !== session.cluster?.[name])) {
+    const answers = ["version", "services", "deployments"].map((path) => request("GET", path));
+    const [version, { services }, { deployments }] = await Promise.all(answers);
+    Object.assign(session, { version, services, deployments });
+  }
+  session.cluster = cluster;
+}

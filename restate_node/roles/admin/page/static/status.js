@@ -1,0 +1,157 @@
+// The status of an invocation as a word, and the reason for it as a sentence.
+
+import { to, toInvocation } from "./address.js";
+import { h } from "./dom.js";
+import { count, duration, firstLine } from "./format.js";
+import { CANCEL_SIGNAL, objectOf, readHistory, readHolder } from "./journal.js";
+import { badge, link, moment, notice } from "./widgets.js";
+
+const CHAIN_MAX = 4;
+const STATUSES = {
+  scheduled: ["quiet", "Scheduled"],
+  pending: ["quiet", "Queued"],
+  ready: ["busy", "Ready"],
+  running: ["busy", "Running"],
+  suspended: ["quiet", "Suspended"],
+  "backing-off": ["warn", "Retrying"],
+  paused: ["bad", "Paused"],
+  success: ["good", "Succeeded"],
+  failure: ["bad", "Failed"],
+};
+
+const statusOf = ({ completion_result, status }) =>
+  STATUSES[completion_result ?? status] ?? ["quiet", status];
+export const statusBadge = (invocation) => badge(...statusOf(invocation));
+export const invocationLink = ({ id, target }) => link(toInvocation(id), target);
+
+/** Follows what an invocation waits for, to the cause. Returns the history of each on the way. */
+export async function readChain(history, known = []) {
+  const chain = [history];
+  while (chain.length < CHAIN_MAX && !isDeadlock(chain)) {
+    const id = await blockerOf(chain.at(-1));
+    const next = id && (await readHistory(id, known[chain.length]));
+    if (!next) break;
+    chain.push(next);
+  }
+  return chain;
+}
+
+const isDeadlock = (chain) =>
+  new Set(chain.map(({ invocation }) => invocation.id)).size < chain.length;
+
+async function blockerOf(history) {
+  const { invocation } = history;
+  if (invocation.status === "pending" && invocation.target_service_ty === "virtual_object") {
+    return (await readHolder(objectOf(invocation)))?.id;
+  }
+  return ["running", "suspended"].includes(invocation.status) && awaited(history).steps[0]?.callee;
+}
+
+/** The open steps and the signals that the handler waits for. Not all SDKs tell which. */
+function awaited({ invocation, steps }) {
+  const json = invocation.suspended_waiting_future_json ?? invocation.last_awaiting_on_future_json;
+  const leaves = (future) => future.Single ?? Object.values(future).flat().flatMap(leaves);
+  const ids = json ? [leaves(JSON.parse(json))].flat() : [];
+  const isAwaited = (step) => !json || ids.some((id) => id.CompletionId === step.completion);
+  return {
+    steps: steps.filter((step) => step.isOpen && isAwaited(step)),
+    signals: ids.filter((id) => id.SignalName || id.SignalIndex > CANCEL_SIGNAL),
+  };
+}
+
+/** "This invocation waits for the key a, held by X, which has failed 3 times: …" */
+export function explanation(chain) {
+  const isStuck = isDeadlock(chain);
+  const clauses = (isStuck ? chain.slice(0, -1) : chain).map((history, at) => [
+    at ? ", which " : "This invocation ",
+    clause(history, chain[at + 1]?.invocation),
+  ]);
+  const [{ invocation, steps }] = chain;
+  const isCancelling = invocation.status !== "completed" && steps.some((step) => step.isCancel);
+  return notice(
+    isStuck ? "bad" : statusOf(chain.at(-1).invocation)[0],
+    h(
+      "p.why",
+      clauses,
+      ".",
+      isStuck && " These invocations wait for each other: cancel one of them.",
+      isCancelling && " It was cancelled, but its handler has not ended yet. Kill ends it at once.",
+    ),
+  );
+}
+
+function clause(history, blocker) {
+  const { invocation } = history;
+  const { last_failure, last_failure_related_command_name: step } = invocation;
+  const error = [step && [" in the step ", h("strong", step)], ": ", quote(last_failure)];
+  switch (invocation.completion_result ?? invocation.status) {
+    case "scheduled":
+      return ["starts ", moment(invocation.scheduled_start_at)];
+    case "pending":
+      return queueClause(invocation, blocker);
+    case "ready":
+      return "waits until its node has room for another attempt";
+    case "backing-off":
+      return [
+        `has failed ${times(invocation.retry_count)}`,
+        error,
+        ". The next attempt is due ",
+        moment(invocation.next_retry_at),
+      ];
+    case "paused":
+      return last_failure
+        ? ["is paused after a failure", error, ". Fix the cause, then resume it"]
+        : "was paused by an operator, and waits until you resume it";
+    case "success":
+      return `succeeded after ${duration(Date.parse(invocation.completed_at) - Date.parse(invocation.created_at))}`;
+    case "failure":
+      return ["failed, and is not retried: ", quote(invocation.completion_failure)];
+    default:
+      return (
+        waitClause(history) ?? ["is running", last_failure && [" again after a failure", error]]
+      );
+  }
+}
+
+const times = (number) => (number === 1 ? "once" : count(number, "time"));
+const quote = (failure) => h("code", firstLine(failure));
+
+function queueClause({ target_service_key, scope }, holder) {
+  if (holder)
+    return [
+      "waits for the key ",
+      h("strong", target_service_key),
+      ", held by ",
+      invocationLink(holder),
+    ];
+  if (!scope) return "waits in its queue";
+  return [
+    "waits in a queue of the scope ",
+    h("strong", scope),
+    " (see the ",
+    link(to("services"), "concurrency limits"),
+    ")",
+  ];
+}
+
+function waitClause(history) {
+  const {
+    steps: [step, ...others],
+    signals: [signal],
+  } = awaited(history);
+  const name = signal && (signal.SignalName ? `the signal ${signal.SignalName}` : "an awakeable");
+  if (step?.wakesAt)
+    return [
+      name ? `waits for ${name} or a timer, and wakes ` : "sleeps, and wakes ",
+      moment(step.wakesAt),
+    ];
+  if (step?.verb === "run") return ["runs the step ", h("strong", step.subject)];
+  if (step) {
+    const what = step.callee
+      ? link(toInvocation(step.callee), step.subject)
+      : [step.verb.replace("get", "the"), " ", h("strong", step.subject)];
+    return ["waits for ", others.length > 0 && `${count(others.length, "other step")} and `, what];
+  }
+  if (name) return `waits for ${name}, which another handler or a client must complete`;
+  return history.invocation.status === "suspended" ? "waits for an earlier step" : null;
+}

@@ -1,0 +1,17 @@
+// What the browser keeps between visits. The page also works where storage is full or forbidden.
+
+export function recall(name) {
+  try {
+    return JSON.parse(localStorage.getItem(`restate-node.${name}`));
+  } catch {
+    return null;
+  }
+}
+
+export function keep(name, value) {
+  try {
+    localStorage.setItem(`restate-node.${name}`, JSON.stringify(value));
+  } catch {
+    // The value lasts for this visit only.
+  }
+}

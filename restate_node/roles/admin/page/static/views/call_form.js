@@ -1,0 +1,170 @@
+// Calls a handler, and shows the same call for curl.
+//
+// The form sends the call and then watches the invocation. So a handler that fails shows its
+// error at once, where a waiting request would only hang.
+
+import { filled, search, toInvocation } from "../address.js";
+import { request } from "../api.js";
+import { h } from "../dom.js";
+import { compact, jsonError, shellWord } from "../format.js";
+import { readHistory, readPayloads } from "../journal.js";
+import { example, violations } from "../json_schema.js";
+import { refresh } from "../poller.js";
+import { mayWrite, session } from "../session.js";
+import { explanation, readChain } from "../status.js";
+import {
+  bound,
+  card,
+  checkbox,
+  failure,
+  field,
+  input,
+  link,
+  muted,
+  notice,
+  pre,
+  snippet,
+  submit,
+  task,
+} from "../widgets.js";
+
+const MISTAKES_MAX = 5;
+const pretty = (value) => JSON.stringify(value, null, 2);
+
+export function callForm(service, handler) {
+  const schema = handler.input_json_schema;
+  const type = contentTypeOf(handler);
+  const isJson = type?.includes("json");
+  const template = schema ? pretty(example(schema)) : "";
+  const form = { body: template, key: service.ty === "Service" ? undefined : "" };
+  let sent = null;
+
+  function mistakes() {
+    if (!isJson || !form.body) return [];
+    const error = jsonError(form.body);
+    return error ? [error] : violations(JSON.parse(form.body), schema).slice(0, MISTAKES_MAX);
+  }
+
+  const call = () => ({
+    target: {
+      service: service.name,
+      key: form.key,
+      handler: handler.name,
+      ...filled({ scope: form.scope, delay: form.delay }),
+    },
+    headers: filled({
+      "content-type": form.body && type,
+      "idempotency-key": form.idempotencyKey,
+      "x-restate-limit-key": form.limitKey,
+    }),
+    body: isJson && !jsonError(form.body) ? compact(form.body) : form.body || undefined,
+  });
+
+  const sending = task(async () => {
+    const { target, headers, body } = call();
+    sent = null;
+    sent = await request("POST", `ui/api/send${search(target)}`, body, { headers });
+    refresh();
+  });
+
+  async function load() {
+    const watched = sent;
+    if (!watched || watched.output) return;
+    const history = await readHistory(watched.invocationId, watched.chain?.[0]);
+    watched.chain = history ? await readChain(history, watched.chain) : [];
+    const output = history?.steps.find(({ verb }) => verb === "output");
+    if (output && history.invocation.completed_at)
+      [watched.output] = await readPayloads(watched.invocationId, output);
+  }
+
+  function render() {
+    const found = mistakes();
+    const isBlocked = found.length > 0 && !form.isUnchecked;
+    return card(
+      `Call ${handler.name}`,
+      null,
+      h(
+        "form.body.stack",
+        { onsubmit: sending.run },
+        handler.documentation && h("p", handler.documentation),
+        form.key !== undefined &&
+          input("Key", form, "key", {
+            required: true,
+            placeholder: "Which object or workflow, such as anna",
+          }),
+        type &&
+          field(
+            `Input (${handler.input_description})`,
+            h("textarea", {
+              ...bound(form, "body"),
+              rows: Math.min(14, form.body.split("\n").length + 1),
+            }),
+          ),
+        found.length > 0 &&
+          notice(
+            "warn",
+            found.map((text) => h("p", text)),
+            checkbox("Send it anyway", form, "isUnchecked"),
+          ),
+        h(
+          ".fields",
+          handler.ty !== "Workflow" &&
+            input("Idempotency key", form, "idempotencyKey", { placeholder: "None" }),
+          input("Delay", form, "delay", { placeholder: "None, or 10s, 5m" }),
+          input("Scope", form, "scope", { placeholder: "None" }),
+          (form.scope || form.limitKey) &&
+            input("Limit key", form, "limitKey", { placeholder: "None" }),
+        ),
+        !handler.public && notice("quiet", "This handler is private: only services can call it."),
+        h(
+          "fieldset",
+          { disabled: isBlocked || !handler.public || !mayWrite() },
+          submit("Call", sending),
+        ),
+        failure(sending.error),
+        sent && outcome(sent),
+        h("div", h("small", "The same call in a terminal"), snippet(curl(call()))),
+        schemas(handler),
+      ),
+    );
+  }
+
+  return { load, render, hasDraft: () => !sent && form.body !== template };
+}
+
+function contentTypeOf({ input_description: description }) {
+  if (description === "none") return null;
+  return description.match(/[\w.+-]+\/[\w.+-]+/)?.[0] ?? "application/json";
+}
+
+const outcome = ({ invocationId, status, chain, output }) =>
+  h(
+    ".stack",
+    status === "PreviouslyAccepted" &&
+      notice("quiet", "This key was used before. You see the earlier invocation."),
+    chain?.length
+      ? explanation(chain)
+      : muted(chain ? "It has ended. Use an idempotency key to retain the invocation." : "Sent…"),
+    output?.title !== "Failure" && output && pre(output.text),
+    h("p", link(toInvocation(invocationId), "Open the invocation")),
+  );
+
+function schemas({ input_json_schema, output_json_schema }) {
+  const part = (title, schema) => schema && h("div", h("small", title), pre(pretty(schema)));
+  const parts = [part("Input", input_json_schema), part("Output", output_json_schema)];
+  return parts.some(Boolean) && h("details", h("summary", "JSON schemas"), h(".columns", parts));
+}
+
+function curl({ target: { service, key, handler, scope, delay }, headers, body }) {
+  const ingress = (session.version.ingress_endpoint ?? "http://localhost:8080").replace(/\/$/, "");
+  const names = key === undefined ? [service, handler] : [service, key || "KEY", handler];
+  const segments = scope
+    ? ["restate", "scope", scope, delay ? "send" : "call", ...names]
+    : [...names, ...(delay ? ["send"] : [])];
+  const url = `${ingress}/${segments.map(encodeURIComponent).join("/")}${search({ delay })}`;
+  return [
+    `curl ${shellWord(url)}`,
+    ...Object.entries(headers).map(([name, value]) => `-H ${shellWord(`${name}: ${value}`)}`),
+    body ? `--data-raw ${shellWord(body)}` : "-X POST",
+  ].join(" \\\n  ");
+}

@@ -1,0 +1,72 @@
+// One invocation: why it is where it is, its journal as a timeline, and what can be done to it.
+
+import { actionButtons } from "../actions.js";
+import { to, toInvocation, toService } from "../address.js";
+import { h } from "../dom.js";
+import { shortId } from "../format.js";
+import { objectOf } from "../journal.js";
+import { deploymentOf } from "../session.js";
+import { explanation, readChain, statusBadge } from "../status.js";
+import { card, empty, facts, heading, link, loading, localTime, pre } from "../widgets.js";
+import { Timeline } from "./timeline.js";
+
+export function invocationView(id) {
+  const timeline = new Timeline(id);
+  let chain;
+
+  async function load() {
+    await timeline.load();
+    chain = timeline.history ? await readChain(timeline.history, chain) : [];
+  }
+
+  function render() {
+    if (!chain) return loading();
+    if (!chain.length || !timeline.history)
+      return [heading("Invocation", h("code", id)), h(".card", unknown())];
+    const { invocation } = chain[0];
+    const error = invocation.completion_failure ?? invocation.last_failure;
+    return [
+      heading(
+        [invocation.target, " ", statusBadge(invocation)],
+        h("code", id),
+        actionButtons(invocation),
+      ),
+      explanation(chain),
+      card("Timeline", "Open a row for its data", timeline.render()),
+      error?.includes("\n") &&
+        card("Last failure", invocation.last_failure_error_code, h(".body", pre(error))),
+      card("Details", null, h(".body", details(invocation))),
+    ];
+  }
+
+  return { title: shortId(id), load, render };
+}
+
+const unknown = () =>
+  empty(
+    "The cluster does not have this invocation",
+    "It was purged, it ended before it began, its retention is over, or the id is wrong. ",
+    link(to("invocations"), "Show all invocations"),
+  );
+
+function details(invocation) {
+  const { invoked_by_id: caller, restarted_from: former, completed_at } = invocation;
+  const { service, key, scope } = objectOf(invocation);
+  const deployment = invocation.pinned_deployment_id ?? invocation.last_attempt_deployment_id;
+  return facts({
+    Service: link(toService(service, invocation.target_handler_name), service),
+    "State of the key":
+      key !== undefined && link(to("state", { service, key, scope }), key || "(empty)"),
+    Scope: scope && link(to("invocations", { scope }), scope),
+    "Limit key": invocation.limit_key,
+    "Called by": caller
+      ? link(toInvocation(caller), invocation.invoked_by_target)
+      : !former && invocation.invoked_by,
+    "Restart of": former && link(toInvocation(former), shortId(former)),
+    "Idempotency key": invocation.idempotency_key,
+    Deployment: deploymentOf(deployment)?.uri ?? deployment,
+    Created: localTime(invocation.created_at),
+    Completed: completed_at && localTime(completed_at),
+    Trace: invocation.trace_id,
+  });
+}

@@ -1,0 +1,194 @@
+// The first view: what needs attention, what the services do, and the cluster map.
+
+import { to, toInvocation, toService } from "../address.js";
+import { inTurn, request } from "../api.js";
+import { h } from "../dom.js";
+import { count, duration, number, sum } from "../format.js";
+import { deploymentOf, now, serviceNamed, session } from "../session.js";
+import { statusBadge } from "../status.js";
+import { card, heading, link, moment, muted, notice, table, toast } from "../widgets.js";
+import { nodesCard, problemNotices } from "./cluster.js";
+import { firstSteps } from "./first_steps.js";
+import { GROUPS } from "./invocations.js";
+
+const FAILURES_MAX = 8;
+const SERVICES_MAX = 50;
+
+// Kept between visits, so that the view is complete at once.
+let activity = null;
+
+export function overview() {
+  const announced = new Set();
+  let isFirst = true;
+
+  async function load() {
+    if (!session.services.length) return;
+    activity = await inTurn(() => request("POST", "ui/api/activity"));
+    for (const { service, handler, message } of activity.failures) {
+      const target = `${service}/${handler}`;
+      if (!isFirst && message && !announced.has(target)) toast(`${target} fails: ${message}`);
+      announced.add(target);
+    }
+    isFirst = false;
+  }
+
+  function render() {
+    const { cluster, services } = session;
+    const isNew = !services.length || activity?.counts.length === 0;
+    const sizes = [
+      count(services.length, "service"),
+      count(cluster.nodes.length, "node"),
+      count(cluster.partitions.length, "partition"),
+    ];
+    return [
+      heading("Overview", sizes.join(" · ")),
+      problemNotices(),
+      isNew ? firstSteps() : [tiles(), activity && failures(), servicesCard()],
+      nodesCard(link(to("cluster"), "Partitions and logs")),
+    ];
+  }
+
+  return { title: "Overview", load, render };
+}
+
+function counted(group, service) {
+  const matches = (row) =>
+    GROUPS[group].includes(row.status) && (!service || row.service === service);
+  return sum((activity?.counts ?? []).filter(matches).map((row) => row.count));
+}
+
+const period = () => (activity ? `last ${duration(activity.traffic.window_ms)}` : "last minutes");
+const perMinute = ({ completed }) => number((sum(completed) * 60_000) / activity.traffic.window_ms);
+const latency = (ms) => (ms == null ? "–" : duration(ms));
+
+function tiles() {
+  const all = activity?.traffic.all;
+  const tile = (status, title, value, note, tone) =>
+    h(
+      "a.card.tile",
+      { href: to("invocations", { status }), class: tone },
+      muted(title),
+      h("strong", activity ? value : "–"),
+      h("small", note),
+    );
+  const group = (name, title, note, tone) =>
+    tile(name, title, number(counted(name)), note, counted(name) && tone);
+  return h(
+    ".tiles",
+    group("running", "Running", "in a handler now"),
+    group("waiting", "Waiting", "for a key, call or time"),
+    group("retrying", "Retrying", "after a failure", "warn"),
+    group("paused", "Paused", "until you resume", "bad"),
+    tile("completed", "Completed / min", all && perMinute(all), period()),
+    tile("completed", "Median latency", latency(all?.p50_ms), `p99 ${latency(all?.p99_ms)}`),
+  );
+}
+
+function failures() {
+  const { failures, traffic } = activity;
+  if (!failures.length)
+    return notice(
+      "good",
+      `Nothing fails. ${count(sum(traffic.all.completed), "invocation")} succeeded in the ${period()}.`,
+    );
+  return card(
+    "Needs attention",
+    failures.length > FAILURES_MAX && `The worst ${FAILURES_MAX} of ${failures.length} kinds`,
+    table(failures.slice(0, FAILURES_MAX), [
+      [
+        "Failure",
+        (group) => [
+          link(addressOf(group), `${group.service}/${group.handler}`),
+          h("code.line", group.message ?? "Paused by an operator"),
+        ],
+      ],
+      [
+        "Status",
+        ({ status }) => statusBadge({ status: status === "completed" ? "failure" : status }),
+      ],
+      ["Deployment", revisionOf],
+      [
+        "Invocations",
+        (group) => `${group.at_least ? "at least " : ""}${number(group.count)}`,
+        "number",
+      ],
+    ]),
+  );
+}
+
+function addressOf({ id, count, at_least, service, handler, status, message }) {
+  if (count === 1 && !at_least) return toInvocation(id);
+  const filter = { "backing-off": "retrying", completed: "failed" }[status] ?? status;
+  return to("invocations", { service, handler, status: filter, text: message });
+}
+
+function revisionOf({ service, deployment: id }) {
+  const deployment = deploymentOf(id);
+  const revision = deployment?.services.find(({ name }) => name === service)?.revision;
+  if (!revision) return muted("–");
+  const isLatest = serviceNamed(service)?.deployment_id === id;
+  return [
+    `Revision ${revision}`,
+    h("small", isLatest ? ["newest, registered ", moment(deployment.created_at)] : "replaced"),
+  ];
+}
+
+function servicesCard() {
+  const rows = session.services.map((service) => ({
+    ...service,
+    isStuck: counted("retrying", service.name) + counted("paused", service.name) > 0,
+    traffic: activity?.traffic.services.find((row) => row.service === service.name),
+  }));
+  // Rows keep their order, unless that would hide a service that fails.
+  if (rows.length > SERVICES_MAX) rows.sort((a, b) => b.isStuck - a.isStuck);
+  const amount = (value, service, status) =>
+    value ? link(to("invocations", { service, status }), number(value)) : muted(activity ? 0 : "–");
+  const column = (title, group) => [
+    title,
+    ({ name }) => amount(counted(group, name), name, group),
+    "number",
+  ];
+  return card(
+    "Services",
+    link(to("services"), `All ${number(rows.length)}`),
+    table(
+      rows.slice(0, SERVICES_MAX),
+      [
+        [
+          "Service",
+          ({ name, revision }) => [link(toService(name), name), muted(` rev.\u00a0${revision}`)],
+        ],
+        column("Running", "running"),
+        column("Waiting", "waiting"),
+        column("Retrying", "retrying"),
+        column("Paused", "paused"),
+        [
+          "Failed",
+          ({ name, traffic }) => amount(sum(traffic?.failed ?? []), name, "failed"),
+          "number",
+        ],
+        ["Per min", ({ traffic }) => (traffic ? perMinute(traffic) : "–"), "number"],
+        ["Median", ({ traffic }) => latency(traffic?.p50_ms), "number"],
+        ["p99", ({ traffic }) => latency(traffic?.p99_ms), "number"],
+        [`Completed, ${period()}`, (row) => row.traffic && chart(row), "wide"],
+      ],
+      ({ name }) => name,
+    ),
+  );
+}
+
+/** Completions over time. Failures are red, and a line marks the newest deployment. */
+function chart({ traffic: { completed, failed }, deployment_id }) {
+  const height = (part, whole) => ({ style: { height: `${(100 * part) / (whole || 1)}%` } });
+  const age =
+    (now() - Date.parse(deploymentOf(deployment_id)?.created_at)) / activity.traffic.window_ms;
+  const title = `${sum(completed)} completed, ${sum(failed)} of them failed`;
+  return h(
+    ".chart",
+    { role: "img", title },
+    completed.map((value, at) =>
+      h("span", height(value, Math.max(...completed)), h("span", height(failed[at], value))),
+    ),
+    age < 1 && h("i", { title: "Deployed", style: { right: `${100 * age}%` } }),
+  );
+}

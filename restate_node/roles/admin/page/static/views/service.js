@@ -1,0 +1,67 @@
+// One service: its handlers with their types, a form that calls one of them, and its options.
+
+import { to, toService } from "../address.js";
+import { h } from "../dom.js";
+import { deploymentOf, serviceNamed } from "../session.js";
+import { card, empty, facts, heading, link, tag } from "../widgets.js";
+import { callForm } from "./call_form.js";
+import { kindOf } from "./services.js";
+
+export function serviceView(name, parameters) {
+  let form = null;
+
+  function render() {
+    const service = serviceNamed(name);
+    if (!service)
+      return empty(`No service is named ${name}`, link(to("services"), "Show all services"));
+    const { handlers, revision, documentation } = service;
+    const chosen = handlers.find((one) => one.name === parameters.handler) ?? handlers[0];
+    form ??= chosen && callForm(service, chosen);
+    const item = (handler) =>
+      h(
+        "li.row",
+        h(
+          "a",
+          { href: toService(name, handler.name), "aria-current": handler === chosen && "true" },
+          h("strong", handler.name),
+          handler.ty && tag(handler.ty.toLowerCase()),
+          h("small", `${handler.input_description} → ${handler.output_description}`),
+        ),
+      );
+    return [
+      heading(
+        name,
+        [`${kindOf(service)} · revision ${revision}`, documentation && ` · ${documentation}`],
+        h("a.button", { href: to("invocations", { service: name }) }, "Invocations"),
+        service.ty !== "Service" &&
+          h("a.button", { href: to("state", { service: name }) }, "State"),
+      ),
+      h(
+        ".split",
+        card("Handlers", null, h("ul.menu", handlers.map(item))),
+        h(
+          ".stack",
+          form?.render(),
+          card("Options of the service", null, h(".body", options(service))),
+        ),
+      ),
+    ];
+  }
+
+  return { title: name, render, load: () => form?.load(), hasDraft: () => form?.hasDraft() };
+}
+
+function options(service) {
+  const { initial_interval, max_interval, max_attempts, on_max_attempts } = service.retry_policy;
+  return facts({
+    Deployment: deploymentOf(service.deployment_id)?.uri ?? service.deployment_id,
+    Access: service.public ? "Public" : "Only other services",
+    "Retry interval": `${initial_interval} to ${max_interval}`,
+    Attempts: max_attempts ? `${max_attempts}, then ${on_max_attempts.toLowerCase()}` : "Unlimited",
+    "Journal retention": service.journal_retention,
+    "Idempotency retention": service.idempotency_retention,
+    "Workflow retention": service.workflow_completion_retention,
+    "Inactivity timeout": service.inactivity_timeout,
+    "Abort timeout": service.abort_timeout,
+  });
+}

@@ -1,0 +1,143 @@
+// The registered services, their deployments, and the concurrency limits.
+
+import { UNFINISHED } from "../actions.js";
+import { to, toService } from "../address.js";
+import { query, request, sql } from "../api.js";
+import { openDialog } from "../dialog.js";
+import { h } from "../dom.js";
+import { count } from "../format.js";
+import { mayWrite, session } from "../session.js";
+import {
+  badge,
+  button,
+  card,
+  heading,
+  input,
+  link,
+  moment,
+  notice,
+  table,
+  tag,
+  toast,
+} from "../widgets.js";
+import { firstSteps } from "./first_steps.js";
+
+const ROWS_MAX = 100;
+
+export const kindOf = ({ ty }) => (ty === "VirtualObject" ? "Virtual object" : ty);
+const addressOf = (deployment) => deployment.uri ?? deployment.arn;
+const servedBy = ({ id }) => session.services.filter((service) => service.deployment_id === id);
+
+export function servicesView() {
+  const form = { text: "" };
+  let rules = [];
+
+  async function load() {
+    rules = await query(sql`select * from sys_rules order by pattern`);
+  }
+
+  function listed(title, rows, columns, textOf) {
+    const found = rows.filter((row) => textOf(row).toLowerCase().includes(form.text.toLowerCase()));
+    const shown = found.slice(0, ROWS_MAX);
+    return card(
+      title,
+      shown.length < rows.length && `${shown.length} of ${rows.length}`,
+      table(shown, columns, textOf),
+    );
+  }
+
+  function render() {
+    const { services, deployments } = session;
+    return [
+      heading(
+        "Services",
+        `${count(services.length, "service")} in ${count(deployments.length, "deployment")}`,
+        mayWrite() && h("a.button.primary", { href: to("register") }, "Register a deployment"),
+      ),
+      services.length + deployments.length + rules.length > 20 &&
+        input("Name or address contains", form, "text"),
+      deployments.length
+        ? [
+            listed("Services", services, SERVICE_COLUMNS, ({ name }) => name),
+            listed("Deployments", deployments.toReversed(), DEPLOYMENT_COLUMNS, (one) =>
+              [one.id, addressOf(one), ...one.services.map(({ name }) => name)].join(" "),
+            ),
+          ]
+        : firstSteps(),
+      rules.length > 0 &&
+        listed("Concurrency limits", rules, RULE_COLUMNS, ({ pattern }) => pattern),
+    ];
+  }
+
+  return { title: "Services", load, render };
+}
+
+const SERVICE_COLUMNS = [
+  [
+    "Service",
+    (service) => [link(toService(service.name), service.name), !service.public && tag("private")],
+  ],
+  ["Kind", kindOf],
+  ["Revision", ({ revision }) => revision],
+  [
+    "Handlers",
+    ({ name, handlers }) =>
+      h(
+        ".actions",
+        handlers.map((one) => h("a.chip", { href: toService(name, one.name) }, one.name)),
+      ),
+    "wide",
+  ],
+];
+
+const DEPLOYMENT_COLUMNS = [
+  ["Address", (one) => [h("strong", addressOf(one)), h("code.line", one.id)]],
+  [
+    "Services",
+    ({ services }) => services.map(({ name, revision }) => `${name}\u00a0(${revision})`).join(", "),
+    "wide",
+  ],
+  [
+    "Status",
+    (one) => (servedBy(one).length ? badge("good", "Newest") : badge("quiet", "Replaced")),
+  ],
+  ["Registered", (one) => moment(one.created_at)],
+  [
+    "Actions",
+    (one) =>
+      h(
+        ".actions",
+        h("a.button.small", { href: to("invocations", { deployment: one.id }) }, "Invocations"),
+        mayWrite() && button("Remove…", () => confirmRemoval(one), { class: "small" }),
+      ),
+    "wide",
+  ],
+];
+
+const RULE_COLUMNS = [
+  ["Pattern", ({ pattern, description }) => [h("code", pattern), h("small", description)]],
+  ["Status", ({ disabled }) => (disabled ? badge("quiet", "Disabled") : badge("good", "Active"))],
+  ["At a time", ({ concurrency }) => concurrency ?? "unlimited", "number"],
+];
+
+function confirmRemoval(deployment) {
+  const names = servedBy(deployment).map(({ name }) => name);
+  openDialog({
+    title: `Remove ${addressOf(deployment)}`,
+    verb: "Remove",
+    isDangerous: true,
+    preview: () =>
+      query(sql`select count(*) as pinned from sys_invocation
+      where pinned_deployment_id = ${deployment.id} and status in ${UNFINISHED}`),
+    render: ([{ pinned }]) => [
+      pinned
+        ? notice("bad", `${count(pinned, "unfinished invocation")} cannot continue without it.`)
+        : h("p", "No unfinished invocation uses it."),
+      names.length > 0 && notice("warn", `It takes the new calls of ${names.join(", ")}.`),
+    ],
+    async act() {
+      await request("DELETE", `deployments/${deployment.id}?force=true`);
+      toast("Removed.");
+    },
+  });
+}

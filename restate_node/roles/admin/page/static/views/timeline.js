@@ -1,0 +1,169 @@
+// A journal on a time axis. A row opens to its data, and a call to the timeline of its callee.
+
+import { restartButton } from "../actions.js";
+import { h } from "../dom.js";
+import { duration, firstLine } from "../format.js";
+import { ENTRIES_MAX, readHistory, readPayloads } from "../journal.js";
+import { refresh } from "../poller.js";
+import { now } from "../session.js";
+import { invocationLink, statusBadge } from "../status.js";
+import { button, muted, pre } from "../widgets.js";
+
+export class Timeline {
+  /** From `readHistory`; undefined before the first load. */
+  history;
+  #id;
+  #entriesMax = ENTRIES_MAX;
+  /** What is loaded for the rows that are open, by their keys. */
+  #opened = new Map();
+
+  constructor(id) {
+    this.#id = id;
+  }
+
+  async load() {
+    this.history = await readHistory(this.#id, this.history, this.#entriesMax);
+    for (const step of this.history?.steps ?? []) {
+      const opened = this.#opened.get(step.index);
+      if (!opened) continue;
+      if (opened.payloads?.length !== step.entries.length)
+        opened.payloads = await readPayloads(this.#id, step);
+      await opened.callee?.load();
+    }
+  }
+
+  render() {
+    const { invocation } = this.history;
+    const start = Date.parse(invocation.created_at);
+    const length = Math.max(1, endOf(invocation) - start);
+    const ticks = [0, 0.5, 1].map((part) => h("span", duration(Math.round(part * length))));
+    const percent = (time) => Math.min(100, Math.max(0, (100 * (time - start)) / length));
+    return h(".timeline", h(".axis", h("div", ticks)), this.#rows(percent, 0));
+  }
+
+  #rows(percent, depth) {
+    const { first, steps, invocation } = this.history;
+    const showEarlier = () => {
+      this.#entriesMax += ENTRIES_MAX;
+      refresh();
+    };
+    return [
+      first > 0 && h(".detail", button(`Show earlier entries (${first})`, showEarlier)),
+      rowsOf(this.history).map((row) => h("div", { key: row.key }, this.#row(row, percent, depth))),
+      !steps.length &&
+        h(
+          "p.detail.muted",
+          invocation.completed_at ? "The journal is not retained." : "The handler has not begun.",
+        ),
+    ];
+  }
+
+  #row(row, percent, depth) {
+    const { key, verb, subject, tone, start, end, note, step, text } = row;
+    const opened = this.#opened.get(key);
+    const indent = { paddingLeft: `${1 + 1.25 * depth}rem` };
+    const bar = { left: `${percent(start)}%`, width: `${percent(end ?? start) - percent(start)}%` };
+    const toggle = () => {
+      if (!this.#opened.delete(key))
+        this.#opened.set(key, { callee: step?.callee && new Timeline(step.callee) });
+      refresh();
+    };
+    return [
+      h(
+        ".row",
+        { class: tone },
+        h(
+          "button.step",
+          { onclick: toggle, "aria-expanded": String(!!opened) },
+          h(
+            "span.label",
+            { style: indent },
+            h("span.index", step?.index),
+            h("span.verb", verb),
+            h("span.subject", subject),
+          ),
+          h("span.track", h("span.bar", { style: bar, class: step?.isOpen && "open" })),
+          h("span.took", [note, end && duration(end - start)].filter(Boolean).join(" · ")),
+        ),
+      ),
+      opened && h(".detail.stack", { style: indent }, step ? this.#data(step, opened) : pre(text)),
+      opened?.callee?.history && h(".callee", opened.callee.#rows(percent, depth + 1)),
+    ];
+  }
+
+  #data(step, { payloads, callee }) {
+    if (!payloads) return muted("Loading…");
+    const called = callee?.history?.invocation;
+    return [
+      h(
+        ".columns",
+        payloads.map(({ title, text }) => title && h("div", h("small", title), pre(text))),
+      ),
+      h(
+        ".actions",
+        called && [invocationLink(called), statusBadge(called)],
+        callee?.history === null && muted("The called invocation is not retained."),
+        restartButton(this.history.invocation, step),
+        h("details", h("summary", "Raw entries"), pre(payloads.map(({ raw }) => raw).join("\n\n"))),
+      ),
+    ];
+  }
+}
+
+const endOf = (invocation) => Date.parse(invocation.completed_at) || now();
+
+function rowsOf({ invocation, steps, events, first }) {
+  const rows = [
+    ...steps.map((step) => stepRow(step, invocation)),
+    ...events
+      .filter(({ after }) => after >= first - 1)
+      .map((event) => eventRow(event, event === events.at(-1) && invocation)),
+  ];
+  return [...waitRows(invocation), ...rows.sort((a, b) => a.order - b.order)];
+}
+
+function waitRows(invocation) {
+  const { scheduled_at, inboxed_at, running_at } = invocation;
+  const row = (verb, from, until, text) =>
+    from && {
+      key: verb,
+      verb,
+      text,
+      tone: "quiet",
+      start: Date.parse(from),
+      end: Date.parse(until) || endOf(invocation),
+    };
+  return [
+    row("scheduled", scheduled_at, inboxed_at ?? running_at, "The caller asked for a delay."),
+    row("queued", inboxed_at, running_at, "The invocation waited for its key, or under a limit."),
+  ].filter(Boolean);
+}
+
+function stepRow(step, invocation) {
+  const usual = step.verb === "sleep" ? "quiet" : "busy";
+  return {
+    ...step,
+    step,
+    key: step.index,
+    order: step.index,
+    tone: step.hasFailed ? "bad" : usual,
+    end: step.isOpen ? endOf(invocation) : step.end,
+    note: step.hasFailed ? "failed" : step.isOpen && "open",
+  };
+}
+
+/** The node records one event for equal failures in a row. `latest` goes with the last event. */
+function eventRow({ after, start, isPause, error }, latest) {
+  const text = [error.error_message, error.error_stacktrace].filter(Boolean).join("\n");
+  const row = { key: `${start} ${isPause}`, order: after + 0.5, start };
+  if (isPause) return { ...row, verb: "paused", tone: "bad", text: text || "By an operator." };
+  const retries = latest.status === "backing-off" && { end: now(), note: `${latest.retry_count}×` };
+  return {
+    ...row,
+    ...retries,
+    verb: "attempt failed",
+    subject: firstLine(text),
+    tone: "warn",
+    text,
+  };
+}

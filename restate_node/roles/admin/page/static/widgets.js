@@ -1,0 +1,139 @@
+// The parts that views are made of. A tone is one of good, bad, warn, busy and quiet.
+
+import { h, redraw } from "./dom.js";
+import { duration } from "./format.js";
+import { now } from "./session.js";
+
+const TOAST_MS = 8000;
+const MARKS = { good: "✓", bad: "✕", warn: "▲", busy: "●", quiet: "○" };
+
+/** A state has a shape and a word, not only a colour. */
+export const mark = (tone) => h("span.mark", { class: tone, "aria-hidden": "true" }, MARKS[tone]);
+export const badge = (tone, text) => h("span.badge", { class: tone }, mark(tone), text);
+export const tag = (text) => h("span.tag", text);
+export const muted = (...content) => h("span.muted", content);
+export const link = (href, ...content) => h("a", { href }, content);
+export const loading = () => h("p.empty", "Loading…");
+export const empty = (title, ...content) => h(".empty", h("strong", title), h("p", content));
+
+export const notice = (tone, ...content) =>
+  h(".notice", { class: tone }, mark(tone), h("div", content));
+export const failure = (error) =>
+  error && h("div", { role: "alert" }, notice("bad", error.message));
+
+export const button = (text, onclick, attributes) =>
+  h("button", { type: "button", onclick, ...attributes }, text);
+
+export const heading = (title, about, ...actions) =>
+  h(".heading", h("div", h("h1", title), h("p.muted", about)), h(".actions", actions));
+
+export const card = (title, aside, ...content) =>
+  h("section.card", h("header", h("h2", title), h(".actions.muted", aside)), content);
+
+/** Names and values, without those that have no value. */
+export const facts = (values) =>
+  h(
+    "dl",
+    Object.entries(values).map(([name, value]) => value && h("div", h("dt", name), h("dd", value))),
+  );
+
+/** A column is [title, cell of a row, class]. On a narrow screen each row becomes a card. */
+export function table(rows, columns, keyOf = () => null) {
+  const title = ([name, , kind]) => h("th", { scope: "col", class: kind }, name);
+  const cells = (row) =>
+    columns.map(([name, cell, kind]) => h("td", { "data-title": name, class: kind }, cell(row)));
+  return h(
+    "table",
+    h("thead", h("tr", columns.map(title))),
+    h(
+      "tbody",
+      rows.map((row) => h("tr", { key: keyOf(row) }, cells(row))),
+    ),
+  );
+}
+
+const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+
+/** "3 min ago", with the local time and UTC on hover. */
+export function moment(time) {
+  const date = new Date(time);
+  if (Number.isNaN(date.getTime())) return "in the far future";
+  const aheadMs = date - now();
+  const distance = duration(Math.ceil(Math.abs(aheadMs) / 1000) * 1000);
+  const title = `${LOCAL_TIME.format(date)}\n${date.toISOString()}`;
+  return h("time", { title }, aheadMs > 0 ? `in ${distance}` : `${distance} ago`);
+}
+
+export const localTime = (time) => h("time", { title: time }, LOCAL_TIME.format(new Date(time)));
+
+/** The attributes of a control that edits `form[name]`. */
+export const bound = (form, name) => ({
+  value: form[name] ?? "",
+  spellcheck: "false",
+  autocapitalize: "off",
+  oninput: (event) => (form[name] = event.target.value),
+});
+
+export const field = (label, control) => h("label.field", h("span", label), control);
+export const input = (label, form, name, attributes) =>
+  field(label, h("input", { ...bound(form, name), ...attributes }));
+
+/** An option is [value, text]. */
+export const select = (label, form, name, options, attributes) =>
+  field(
+    label,
+    h(
+      "select",
+      { ...bound(form, name), "aria-label": label, ...attributes },
+      options.map(([value, text]) => h("option", { value }, text)),
+    ),
+  );
+
+export function checkbox(label, form, name) {
+  const oninput = (event) => (form[name] = event.target.checked);
+  return h("label.check", h("input", { type: "checkbox", checked: !!form[name], oninput }), label);
+}
+
+export const pre = (text) => h("pre", { tabindex: 0 }, text);
+
+/** Copies through the selection, because browsers have no clipboard API on plain HTTP. */
+export function snippet(text) {
+  const copy = (event) => {
+    getSelection().selectAllChildren(event.target.previousSibling);
+    if (document.execCommand("copy")) toast("Copied.");
+  };
+  return h(".snippet", pre(text), button("Copy", copy, { class: "small" }));
+}
+
+/** Work that a button starts: it runs once at a time, and keeps its error for the view. */
+export function task(work) {
+  const state = { isRunning: false, error: null, run };
+  async function run() {
+    if (state.isRunning) return;
+    Object.assign(state, { isRunning: true, error: null });
+    try {
+      await work();
+    } catch (error) {
+      state.error = error;
+    }
+    state.isRunning = false;
+    redraw();
+  }
+  return state;
+}
+
+export const submit = (text, { isRunning }) =>
+  h("button.primary", { "aria-busy": String(isRunning) }, text);
+
+let toastText = "";
+let toastTimer;
+
+/** Shows a short message, which screen readers announce. */
+export function toast(text) {
+  toastText = text;
+  clearTimeout(toastTimer);
+  if (text) toastTimer = setTimeout(toast, TOAST_MS, "");
+  redraw();
+}
+
+export const toasts = () => h(".toasts", { role: "status" }, toastText && h("p", toastText));

@@ -1,0 +1,25 @@
+"""The machine's Chromium, driven by Playwright."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from playwright.sync_api import Browser, ViewportSize, sync_playwright
+
+PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
+DESKTOP = ViewportSize(width=1280, height=800)
+PHONE = ViewportSize(width=390, height=844)
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """A browser that resolves no names, so it reaches only this machine."""
+    assert PROGRAM is not None, "there is no chromium on PATH: install it"
+    rules = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    with (
+        sync_playwright() as playwright,
+        playwright.chromium.launch(executable_path=PROGRAM, args=[rules]) as browser,
+    ):
+        yield browser

@@ -1,0 +1,119 @@
+"""A small shop for the page to show, and the nodes that it runs on."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+import restate
+from pydantic import BaseModel, Field
+
+from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
+from tests.process.sdk_services import serve_here
+
+WITHIN_S = 60.0
+
+faults: dict[str, str] = {}
+"""The error with which the payment of a customer fails. A test mends it by removing the entry."""
+
+greeter = restate.Service("Greeter")
+cart = restate.VirtualObject("Cart")
+payment = restate.Service(
+    "Payment",
+    invocation_retry_policy=restate.InvocationRetryPolicy(
+        initial_interval=timedelta(minutes=5),
+        max_interval=timedelta(minutes=5),
+        max_attempts=2,
+        on_max_attempts="pause",
+    ),
+)
+
+
+class Item(BaseModel):
+    name: str
+    amount: int = Field(ge=1)
+
+
+@greeter.handler()
+async def greet(ctx: restate.Context, name: str) -> str:
+    return f"Hello {name}"
+
+
+@payment.handler()
+async def charge(ctx: restate.Context, customer: str) -> str:
+    async def debit() -> str:
+        if customer in faults:
+            raise ValueError(faults[customer])
+        return f"receipt for {customer}"
+
+    return await ctx.run_typed("debit card", debit)
+
+
+@cart.handler()
+async def add(ctx: restate.ObjectContext, item: Item) -> int:
+    items = (await ctx.get("items") or {}) | {item.name: item.amount}
+    ctx.set("items", items)
+    ctx.set("total", sum(items.values()))
+    return len(items)
+
+
+@cart.handler()
+async def checkout(ctx: restate.ObjectContext) -> str:
+    if not await ctx.get("items"):
+        raise restate.TerminalError("the cart is empty")
+    await ctx.run_typed("reserve stock", lambda: "reserved")
+    await ctx.sleep(timedelta(milliseconds=500))
+    return await ctx.service_call(charge, ctx.key())
+
+
+@cart.handler()
+async def reenter(ctx: restate.ObjectContext) -> None:
+    await ctx.object_call(checkout, ctx.key(), None)
+
+
+@contextmanager
+def cluster(
+    directory: Path, size: int, *keys: str, partitions: int = 2
+) -> Iterator[list[NodeProcess]]:
+    """Ready nodes; the first founds the cluster."""
+    clean_environment()
+    nodes = [NodeProcess(directory, f"node-{number + 1}") for number in range(size)]
+    try:
+        for node in nodes:
+            node.keys = [
+                'cluster-name = "shop"',
+                f"default-num-partitions = {partitions}",
+                f"default-replication = {min(size, 2)}",
+                f"auto-provision = {json.dumps(node is nodes[0])}",
+                f"metadata-client.addresses = {json.dumps([one.address for one in nodes])}",
+                *keys,
+            ]
+            node.start()
+        yield [node.wait_ready() for node in nodes]
+    finally:
+        end(nodes)
+
+
+def register(node: NodeProcess) -> None:
+    """Start a new deployment of the shop, and register it."""
+    body = json.dumps({"uri": serve_here(cart, payment, greeter)}).encode()
+    url = f"{node.admin}/deployments"
+    eventually(lambda: http(url, body)[0] in (200, 201), WITHIN_S, "registered", [node])
+
+
+def call(node: NodeProcess, path: str, argument: object = None) -> Any:
+    """The answer of the ingress."""
+    request = Request(f"{node.ingress}/{path}", method="POST")
+    if argument is not None:
+        request.data = json.dumps(argument).encode()
+        request.add_header("content-type", "application/json")
+    with urlopen(request, timeout=WITHIN_S) as answer:
+        return json.load(answer)
+
+
+def send(node: NodeProcess, path: str, argument: object = None) -> str:
+    """The id of the new invocation."""
+    return call(node, f"restate/send/{path}", argument)["invocationId"]
