@@ -20,6 +20,7 @@ from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import InvocationControl
+from restate_node.roles.admin.invocation_reasons import explain_invocation
 from restate_node.roles.admin.operator_service import OperatorHandlers, OperatorSources
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
@@ -394,6 +395,7 @@ def _cluster_ctrl(node: Node) -> list[AnyHandler]:
             LONG_TIMEOUT_MS,
         ),
         _late(ctrl, service.SyncEpochMetadata, ClusterCtrl.sync_epoch_metadata),
+        _late(lambda: _started(node.calls), OperatorSvc.ExplainInvocation, explain_invocation),
         StreamHandler(service.Query, query, QUERY_TIMEOUT_MS),
     ]
 

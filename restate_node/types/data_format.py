@@ -26,6 +26,7 @@ class Format(IntEnum):
     above 1 MiB come in pieces (`types.large_values`).
     Calls have scopes and limit keys (`types.scopes`).
     Invocations have a place in a trace (`types.trace_context`).
+    Rules and queues of flow control (`protocol.partition.flow`).
     Schedules (`types.schedules`).
     Producers ingest batches, which may wait in backlogs (`protocol.partition.backlog_table`).
     """

@@ -24,14 +24,18 @@ from restate_node.ctl.render import Json, Report
 from restate_node.ctl.times import TimeStyle
 from restate_node.types.ids import plain_text
 from restate_node.wire.pb.methods import OperatorSvc
-from restate_node.wire.pb.operator_pb2 import Event, GetEventsRequest, PlanConfigurationRequest
+from restate_node.wire.pb.operator_pb2 import (
+    Event,
+    GetEventsRequest,
+    PlanConfigurationRequest,
+)
 
 EVENTS_SHOWN_DEFAULT = 20
 NO_SERVICE = "the nodes of this cluster do not keep their decisions: they are no restate-node"
 
 Kind = Literal["log", "partition"]
 
-app = noun("Why a log or a partition is where it is: decisions, their inputs and reasons.")
+app = noun("Why a log or a partition is where it is, and what an invocation waits for.")
 
 Last = Annotated[int, typer.Option("--last", min=1, help="Show the last N decisions.")]
 

@@ -44,7 +44,13 @@ from restate_node.protocol.partition.tables import (
     rows_between,
     successor,
 )
-from restate_node.roles.worker.invocation_rows import Values, View, Wanted, canonical_id
+from restate_node.roles.worker.invocation_rows import (
+    Values,
+    View,
+    Wanted,
+    canonical_id,
+    status_of_run,
+)
 from restate_node.types.invocations import (
     CANCELLED,
     KILLED,
@@ -67,6 +73,10 @@ _STAGES: Final = {
     Stage.COMPLETED: "finished",
 }
 """All others are `inbox`."""
+_IN_THE_INVOKER: Final = {
+    "backing-off": "its next attempt",
+    "ready": "its turn under worker.invoker.concurrent-invocations-limit",
+}
 
 
 # ---------------------------------------------------------------- invocations
@@ -95,12 +105,18 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
         "first_attempt_at": record.running_at_ms,
         "run_at": runnable_ms,
         "deployment": None if record.pinned is None else record.pinned.deployment,
-        "waits_for": waits_for(view.store, invocation, record) if "waits_for" in wanted else None,
+        "waits_for": _waits_for(view, invocation, record) if "waits_for" in wanted else None,
     }
     if record.target.scope and (ticket := read_ticket(view.store, invocation)) is not None:
         values |= _ticket_values(ticket)
     values |= {"id": values.get("vqueue_id"), "next_at": values["run_at"]}
     return {name: values.get(name) for name in wanted}
+
+
+def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord) -> str | None:
+    if record.stage is Stage.INVOKED and (run := view.invoker.find(invocation)) is not None:
+        return _IN_THE_INVOKER.get(status_of_run(run))
+    return waits_for(view.store, invocation, record)
 
 
 def _entry_status(record: InvocationRecord) -> str:

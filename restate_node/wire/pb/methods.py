@@ -280,6 +280,12 @@ class OperatorSvc:
         operator_pb2.GetEventsRequest,
         operator_pb2.GetEventsResponse,
     )
+    ExplainInvocation: Final = UnaryMethod(
+        "restate_node.operator.OperatorSvc",
+        "ExplainInvocation",
+        operator_pb2.ExplainInvocationRequest,
+        operator_pb2.ExplainInvocationResponse,
+    )
     ListSnapshots: Final = UnaryMethod(
         "restate_node.operator.OperatorSvc",
         "ListSnapshots",

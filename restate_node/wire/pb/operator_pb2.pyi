@@ -289,3 +289,21 @@ class RecoverMetadataResponse(_message.Message):
     keys: _containers.RepeatedCompositeFieldContainer[RecoveredKey]
     done: bool
     def __init__(self, node_id: _Optional[int] = ..., term: _Optional[int] = ..., last_index: _Optional[int] = ..., committed: _Optional[int] = ..., members: _Optional[_Iterable[int]] = ..., answering: _Optional[_Iterable[int]] = ..., refusal: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[RecoveredKey, _Mapping]]] = ..., done: _Optional[bool] = ...) -> None: ...
+
+class ExplainInvocationRequest(_message.Message):
+    __slots__ = ("id",)
+    ID_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    def __init__(self, id: _Optional[str] = ...) -> None: ...
+
+class ExplainInvocationResponse(_message.Message):
+    __slots__ = ("queue", "stage", "status", "waits_for")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    STAGE_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    stage: str
+    status: str
+    waits_for: str
+    def __init__(self, queue: _Optional[str] = ..., stage: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ...) -> None: ...
