@@ -36,7 +36,7 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("schedules", "schedules", "Handlers that the cluster calls at certain times"),
     ("storage", "storage", "The databases on the disks of the nodes"),
     ("sql", "sql", "Query nodes, logs and partitions with SQL"),
-    ("why", "why", "The decisions of the control plane about a log or a partition"),
+    ("why", "why", "Decisions about a log or a partition, and what an invocation waits for"),
     ("completions", "completions", "Shell completion of commands and options"),
     ("provision", "provision", "Turn new nodes into a cluster"),
 )

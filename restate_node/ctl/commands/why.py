@@ -17,15 +17,18 @@ from restate_node.ctl.arguments import OneLog, OnePartition
 from restate_node.ctl.columns import Column, Columns, Moment, successes, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.connection import CallsFailed
-from restate_node.ctl.errors import CallFailed, CtlError
+from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.id_ranges import known_ids
 from restate_node.ctl.plan_rows import CHANGES, Plan
 from restate_node.ctl.render import Json, Report
 from restate_node.ctl.times import TimeStyle
 from restate_node.types.ids import plain_text
+from restate_node.types.nodes import Role
+from restate_node.types.textual_ids import InvocationId
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import (
     Event,
+    ExplainInvocationRequest,
     GetEventsRequest,
     PlanConfigurationRequest,
 )
@@ -80,6 +83,39 @@ async def why_partition(
     table = await session.cluster.partition_table()
     known_ids("partition", [partition], table.partitions)
     return await _why(session, "partition", partition, last)
+
+
+@command(app, "invocation")
+async def why_invocation(
+    session: Session, invocation: Annotated[str, typer.Argument(metavar="INVOCATION_ID")]
+) -> Report:
+    """Explain what an invocation waits for: a limit, the key of its object, or a time.
+
+    Example:
+      restatectl why invocation inv_1dKVwq1esFMP0Z3g5RNbe9aswouFDRIBOm
+
+    JSON:
+      {"id", "queue", "stage", "status", "waits_for"}
+    """
+    try:
+        InvocationId.parse(invocation)
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    request = ExplainInvocationRequest(id=invocation)
+    found = await session.cluster.try_each(OperatorSvc.ExplainInvocation, request, Role.ADMIN)
+    if not found.stage:
+        raise CtlError(f"{invocation} does not exist, or was removed after its retention")
+    standing = f"has ended: {found.status}" if found.stage == "finished" else "is running"
+    if found.waits_for:
+        standing = f"waits for {found.waits_for}"
+    document: Json = {
+        "id": invocation,
+        "queue": found.queue or None,
+        "stage": found.stage,
+        "status": found.status,
+        "waits_for": found.waits_for or None,
+    }
+    return Report(document, (f"{invocation} {standing}",))
 
 
 async def _why(session: Session, kind: Kind, number: int, last: int) -> Report:

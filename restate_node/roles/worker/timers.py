@@ -22,6 +22,8 @@ from restate_node.runtime.ports import Clock
 from restate_node.types.invocations import partition_key_of_id
 from restate_node.types.wal import FireTimer
 
+FIRST_ROWS: Final = 8
+"""Most looks find few timers that are due, and a rate limit causes a hundred looks a second."""
 ROWS_MAX: Final = 512
 STEPS_MAX: Final = 16
 """Steps of schedules in one look. Each takes up to a millisecond."""
@@ -80,7 +82,9 @@ class Timers:
     def _propose_due(self) -> float | None:
         """Propose what is due; how long to wait, None when nothing is to be waited for."""
         now_ms = self._clock.unix_ms()
-        timers = first_timers(self._store, ROWS_MAX)
+        timers = first_timers(self._store, FIRST_ROWS)
+        if timers and timers[-1].at_ms <= now_ms:
+            timers = first_timers(self._store, ROWS_MAX)
         self._proposed &= {timer.key for timer in timers}
         self._next_ms = None
         self._is_late = bool(timers) and timers[0].at_ms <= now_ms
