@@ -1,18 +1,20 @@
-"""How much memory this process may still take: the least that the machine, its container and the
-limits of the process allow.
+"""How much memory this process may still take: the least that the machine, its control groups (a
+container, a systemd unit) and the limits of the process allow.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-CONTAINER_LIMITS: Final = (
-    Path("/sys/fs/cgroup/memory.max"),
-    Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"),
-)
+OWN_GROUPS: Final = Path("/proc/self/cgroup")
+GROUPS: Final = Path("/sys/fs/cgroup")
+LIMIT_FILES: Final = (("", "memory.max"), ("", "memory.high"), ("memory", "memory.limit_in_bytes"))
+"""Controller and file. Version 2 of control groups has one tree, whose controller has no name."""
 UNKNOWN_BYTES: Final = 4 * 1024**3
 """The assumed memory if the system does not report it."""
 
@@ -21,10 +23,20 @@ def free_memory_bytes() -> int:
     """As of now."""
     taken_bytes = resident_bytes()
     limits = [_machine_bytes() - taken_bytes]
-    limits += [limit - taken_bytes for path in CONTAINER_LIMITS if (limit := _number(path))]
+    limits += [limit - taken_bytes for limit in control_group_limits()]
     if (limit := _address_space_bytes()) is not None:
         limits.append(limit - _status("VmSize"))
     return max(0, min(limits))
+
+
+def control_group_limits(own_groups: Path = OWN_GROUPS, groups: Path = GROUPS) -> Iterator[int]:
+    """The limits of the group of this process, and of all groups above it."""
+    own = dict(re.findall(r"^\d+:([^:\n]*):/(.*)$", _text(own_groups), re.MULTILINE))
+    for controller, name in LIMIT_FILES:
+        group = Path(own.get(controller, ""))
+        for directory in (group, *group.parents):
+            if (limit := _text(groups / controller / directory / name).strip()).isdecimal():
+                yield int(limit)
 
 
 def resident_bytes() -> int:
@@ -49,20 +61,16 @@ def _address_space_bytes() -> int | None:
     return None if limit == resource.RLIM_INFINITY else limit
 
 
-def _number(path: Path) -> int | None:
-    """None for `max`, and where there is no such file."""
+def _text(path: Path) -> str:
+    """Empty where there is no such file."""
     try:
-        text = path.read_text("ascii").strip()
-    except (OSError, ValueError):
-        return None
-    return int(text) if text.isdigit() else None
+        return os.fsdecode(path.read_bytes())
+    except OSError:
+        return ""
 
 
 def _status(name: str) -> int:
     """A line of /proc/self/status in bytes; 0 where there is none."""
-    try:
-        text = Path("/proc/self/status").read_text("ascii", "replace")
-    except OSError:
-        return 0
+    text = _text(Path("/proc/self/status"))
     line = next((line for line in text.splitlines() if line.startswith(f"{name}:")), "0 0")
     return int(line.split()[1]) * 1024
