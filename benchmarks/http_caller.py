@@ -18,13 +18,15 @@ class Caller:
         self._writer: asyncio.StreamWriter | None = None
 
     async def post(self, path: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Status and body of the answer, which has to tell its length."""
+        """Status and body of the answer."""
         if self._writer is None or self._reader is None:
             self._reader, self._writer = await asyncio.open_connection(self._host, self._port)
         kind = "content-type: application/json\r\n" if body else ""
         head = f"POST {path} HTTP/1.1\r\nhost: {HOST}\r\n{kind}content-length: {len(body)}\r\n\r\n"
         self._writer.write(head.encode() + body)
         answer = (await self._reader.readuntil(b"\r\n\r\n")).lower()
+        if b"transfer-encoding: chunked" in answer:
+            return int(answer[9:12]), await _chunked(self._reader)
         return int(answer[9:12]), await self._reader.readexactly(_length(answer))
 
     def close(self) -> None:
@@ -32,6 +34,14 @@ class Caller:
         if self._writer is not None:
             self._writer.close()
         self._reader = self._writer = None
+
+
+async def _chunked(reader: asyncio.StreamReader) -> bytes:
+    chunks: list[bytes] = []
+    while size := int(await reader.readline(), 16):
+        chunks.append((await reader.readexactly(size + 2))[:size])
+    await reader.readline()
+    return b"".join(chunks)
 
 
 def _length(head: bytes) -> int:

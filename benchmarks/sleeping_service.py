@@ -1,6 +1,6 @@
 """A service whose handler sleeps for years and suspends at once: what it answers is fixed bytes.
 
-    GET /discover            the manifest: service Sleeper, handler sleep, request-response
+    GET /discover            the manifest: service Sleeper, object Napper, request-response
     POST /invoke/…           SleepCommand, Suspension; of `nap`: OutputCommand, End
 
 No SDK, so that a hundred thousand invocations say something about the nodes and not about it.
@@ -24,13 +24,15 @@ VERSION: Final = 5
 WAKE_UP_MS: Final = 4_102_444_800_000
 """The year 2100."""
 SERVICE: Final = "Sleeper"
+OBJECT: Final = "Napper"
 MANIFEST: Final = json.dumps(
     {
         "protocolMode": "REQUEST_RESPONSE",
         "minProtocolVersion": VERSION,
         "maxProtocolVersion": VERSION,
         "services": [
-            {"name": SERVICE, "ty": "SERVICE", "handlers": [{"name": "sleep"}, {"name": "nap"}]}
+            {"name": SERVICE, "ty": "SERVICE", "handlers": [{"name": "sleep"}, {"name": "nap"}]},
+            {"name": OBJECT, "ty": "VIRTUAL_OBJECT", "handlers": [{"name": "nap"}]},
         ],
     }
 ).encode()

@@ -11,7 +11,7 @@ import pytest
 from benchmarks import processes
 from benchmarks.durable import Restarts, Suspended
 from benchmarks.http_caller import Caller
-from benchmarks.sleeping_service import MANIFEST, SERVICE, sleeping_service
+from benchmarks.sleeping_service import MANIFEST, OBJECT, SERVICE, sleeping_service
 from restate_node.types.journal import MessageType
 from restate_node.wire.endpoint_manifest import parse_manifest
 from restate_node.wire.service_frames import FrameDecoder
@@ -35,7 +35,7 @@ async def test_a_node_understands_the_fixed_answers() -> None:
         "nap": [MessageType.OUTPUT_COMMAND, MessageType.END],
     }
     manifest = parse_manifest("application/vnd.restate.endpointmanifest.v3+json", MANIFEST)
-    assert [service.name for service in manifest.services] == [SERVICE]
+    assert [service.name for service in manifest.services] == [SERVICE, OBJECT]
 
 
 def test_figures_stand_beside_their_floors() -> None:

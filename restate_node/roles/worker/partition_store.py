@@ -37,6 +37,9 @@ from restate_node.types.offsets import Lsn
 FAMILY: Final = "data"
 DIRECTORY: Final = "db"
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
+STORE_OPTIONS: Final = StoreOptions(
+    (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES
+)
 LARGE_BYTES: Final = 64 * 1024
 MACHINE_ROWS_MAX: Final = 1000
 """There are fewer than ten."""
@@ -116,10 +119,7 @@ class PartitionStore:
     @staticmethod
     async def open(disk: Disk, partition: PartitionId) -> PartitionStore:
         """Open or create; blocks for a few fsyncs. Raises StoreError, CorruptTable, NewerFormat."""
-        options = StoreOptions(
-            (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES
-        )
-        store = disk.open_store(store_path(partition), options)
+        store = disk.open_store(store_path(partition), STORE_OPTIONS)
         try:
             return PartitionStore(partition, store)
         except BaseException:

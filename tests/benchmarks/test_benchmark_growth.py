@@ -1,0 +1,43 @@
+"""The benchmark of growth: its stores, and a small run of it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks.grown_stores import add_history, completed_invocation
+from benchmarks.growth import Figure
+from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.runtime.real.disk import RealDisk
+from restate_node.types.ids import PartitionId
+
+
+async def test_a_filled_store_has_its_invocations_in_the_index(tmp_path: Path) -> None:
+    """Goal: queries are measured at the size that the table names. Method: count them."""
+    await add_history(tmp_path, 2, completed_invocation, 2101)
+    store = await PartitionStore.open(RealDisk(tmp_path), PartitionId(0))
+    try:
+        assert store.index.is_complete
+        assert sum(group.size for group in store.index.groups.values()) == 1051
+    finally:
+        await store.close()
+
+
+def test_the_exponent() -> None:
+    """Goal: ten times the cost at a hundred times the size is a square root."""
+    assert round(Figure("", "", (10, 1000), (2.0, 20.0)).exponent, 6) == 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_a_small_run() -> None:
+    """Goal: the benchmark runs as its page shows. Method: few items."""
+    command = [sys.executable, "-m", "benchmarks.growth", "--items", "1000", "--json"]
+    cases = ["--case", "invocations", "--case", "queues"]
+    done = subprocess.run([*command, *cases], capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert [figure["sizes"] for figure in json.loads(done.stdout)["figures"]] == [[10, 1000]] * 7
