@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, Self
 
+from restate_node.runtime.piece_window import PieceWindow
+
 COPIES: Final = 5
 SMALL_BYTES: Final = 64 * 1024
 """Payloads up to here are not counted."""
@@ -25,6 +27,7 @@ class MemoryBudget:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
+        self.pieces = PieceWindow()
         self._taken_bytes = 0
         self._exempt: Share | None = None
         """May exceed the budget, until it has given everything back."""

@@ -43,7 +43,7 @@ class SubmitInvocation(_Message, frozen=True):
 
 
 class SubmitPiece(_Message, frozen=True):
-    """Keep the next piece of a large argument. The invocation with this id follows. The answer is
+    """Keep the next piece of a large argument or signal for this invocation. The answer is
     `Proposed`. Since format 2 (`protocol.cluster_format`).
     """
 
@@ -129,6 +129,17 @@ class NotifyInvocation(_Message, frozen=True):
     partition: PartitionId
     invocation: RawInvocationId
     signal: Entry
+
+
+class NotifyInPieces(_Message, frozen=True):
+    """The same with a value that came before, in so many `SubmitPiece`s. The answer is
+    `Controlled`, with NOT_FOUND if the pieces are no longer kept. Since format 2.
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    signal: Entry
+    pieces: int
 
 
 class Control(IntEnum):

@@ -132,7 +132,7 @@ class SendingRun(msgspec.Struct, frozen=True, array_like=True, tag="run"):
 
 class KeepPiece(Whole, frozen=True, tag="piece"):
     """Keep a piece of a large value. Pieces come in order, and then a record that refers to them:
-    the report of a run, the message of a partition with this number, or the call of a client
+    the report of a run, the message of a partition with this number, or the request of a client
     (None). Since format 2 (`protocol.cluster_format`).
     """
 
@@ -247,6 +247,16 @@ class Notify(Whole, frozen=True, tag="notify"):
     signal: Entry
 
 
+class NotifyInPieces(Whole, frozen=True, tag="notify-in-pieces"):
+    """The same with a value that a client has sent before, in so many pieces. The caller with the
+    `ticket` learns whether they were all there. Since format 2.
+    """
+
+    notify: Notify
+    pieces: int
+    ticket: bytes
+
+
 class Respond(Whole, frozen=True, tag="respond"):
     """The outcome of an operation for which an invocation waits. None means that the output does
     not exist yet.
@@ -357,6 +367,7 @@ Command: TypeAlias = (
     | DrainBacklog
     | AttemptProgress
     | Notify
+    | NotifyInPieces
     | Respond
     | AttachTo
     | Terminate

@@ -38,6 +38,7 @@ from restate_node.types.wal import (
     IngressProducer,
     Invoke,
     KeepPiece,
+    NotifyInPieces,
     PartitionProducer,
     PatchStateInTurn,
     PauseQueue,
@@ -55,6 +56,7 @@ TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Com
 _NEW_COMMANDS: Final = (
     PatchStateInTurn,
     KeepPiece,
+    NotifyInPieces,
     Ingest,
     DrainBacklog,
     ChangeSchedule,

@@ -2,74 +2,119 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
-from collections.abc import Iterator
+import resource
+import sys
+from collections.abc import Callable, Iterator
+from concurrent import futures
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
+from random import Random
+from string import ascii_letters
 from typing import Final
 
+import psutil
 import pytest
 import restate
 from restate.serde import BytesSerde
 
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.wire.pb import service_protocol_pb2 as pb
 from tests.process import watched_node
 from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
 from tests.process.sdk_services import serve_here
-from tests.process.watched_node import VALUE_BYTES
 
 pytestmark = pytest.mark.process
 
+VALUE: Final = Random(1).randbytes(30_000_000)
+LIMIT_BYTES: Final = 2 * 1024**3
+HANDLERS: Final = 12
 CALLS: Final = 1000
-REPETITIONS_MAX: Final = 6
-ANSWER_WITHIN_S: Final = 60.0
+REPETITIONS_MAX: Final = 3
+ANSWER_WITHIN_S: Final = 180.0
 
 large = restate.Service("Large")
 kept = restate.VirtualObject("Kept")
+awakeables: SimpleQueue[str] = SimpleQueue()
 
 
 @large.handler()
-async def take(ctx: restate.Context, value: str) -> int:
-    return len(value)
+async def nothing(ctx: restate.Context, _: int) -> None:
+    pass
 
 
 @large.handler(output_serde=BytesSerde())
-async def give(ctx: restate.Context, size: int) -> bytes:
-    return bytes(size)
+async def give(ctx: restate.Context, _: int) -> bytes:
+    return VALUE
 
 
 @large.handler()
-async def step(ctx: restate.Context, size: int) -> int:
+async def step(ctx: restate.Context, _: int) -> bool:
     options = restate.RunOptions[bytes](serde=BytesSerde())
-    return len(await ctx.run_typed("large", lambda: bytes(size), options))
+    return await ctx.run_typed("large", lambda: VALUE, options) == VALUE
 
 
 @large.handler()
-async def send(ctx: restate.Context, count: int) -> int:
+async def wait(ctx: restate.Context, _: int) -> bool:
+    name, resolved = ctx.awakeable(serde=BytesSerde())
+    await ctx.run_typed("tell", lambda: awakeables.put(name))
+    return await resolved == VALUE
+
+
+@large.handler()
+async def send(ctx: restate.Context, count: int) -> bool:
     """A journal of two entries for each call."""
     for _ in range(count):
-        ctx.service_send(take, "")
-    return count
+        ctx.service_send(nothing, 0)
+    return True
+
+
+@kept.handler(input_serde=BytesSerde(), output_serde=BytesSerde())
+async def echo(ctx: restate.ObjectContext, value: bytes) -> bytes:
+    return value
 
 
 @kept.handler()
-async def keep(ctx: restate.ObjectContext, size: int) -> int:
-    """Reads the value of the last call, and writes one."""
-    former = await ctx.get("value", serde=BytesSerde())
-    ctx.set("value", bytes(size), serde=BytesSerde())
-    return len(former or b"")
+async def call(ctx: restate.ObjectContext, _: int) -> bool:
+    """Calls an object of the other partition."""
+    half = partition_key_of_key(ctx.key()) >> 63
+    other = next(key for key in ascii_letters if partition_key_of_key(key) >> 63 != half)
+    return await ctx.object_call(echo, other, VALUE) == VALUE
+
+
+@kept.handler()
+async def keep(ctx: restate.ObjectContext, _: int) -> bool:
+    ctx.set("value", VALUE, serde=BytesSerde())
+    return True
+
+
+@kept.handler()
+async def read(ctx: restate.ObjectContext, _: int) -> bool:
+    return await ctx.get("value", serde=BytesSerde()) == VALUE
+
+
+@kept.handler(enable_lazy_state=True)
+async def read_lazily(ctx: restate.ObjectContext, _: int) -> bool:
+    return await ctx.get("value", serde=BytesSerde()) == VALUE
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """One node whose loop is watched closely, and its service."""
+    """One node with 2 GB whose loop is watched closely, and its service."""
     clean_environment()
     started = NodeProcess(
         tmp_path_factory.mktemp("free-loop"),
         "watched",
-        ["default-num-partitions = 1", 'log-filter = "info,restate_node.node.process=debug"'],
+        ["default-num-partitions = 2", 'log-filter = "info,restate_node.node.process=debug"'],
         program=("python", str(Path(watched_node.__file__))),
     ).start()
     try:
+        if sys.platform == "linux":
+            resource.prlimit(started.running.pid, resource.RLIMIT_AS, (LIMIT_BYTES, LIMIT_BYTES))
         started.wait_ready()
         deployment = json.dumps({"uri": serve_here(large, kept)}).encode()
         eventually(
@@ -92,25 +137,49 @@ def stalls(node: NodeProcess) -> int:
 
 
 @pytest.mark.parametrize(
-    ("path", "body"),
+    ("path", "body", "expected"),
     [
-        pytest.param("Large/take", "x" * VALUE_BYTES, id="body"),
-        pytest.param("Large/give", VALUE_BYTES, id="result"),
-        pytest.param("Large/step", VALUE_BYTES, id="step"),
-        pytest.param("Kept/a/keep", VALUE_BYTES, id="state"),
-        pytest.param("Large/send", CALLS, id="calls"),
+        pytest.param("Kept/a/echo", VALUE, VALUE, id="body and result"),
+        pytest.param("Large/step", b"0", b"true", id="step"),
+        pytest.param("Kept/a/call", b"0", b"true", id="call"),
+        pytest.param("Large/send", b"%d" % CALLS, b"true", id="many calls"),
     ],
 )
-def test_calls_leave_the_loop_free(node: NodeProcess, path: str, body: object) -> None:
-    """Goal: no turn of the loop takes longer than other nodes and clients may notice. Method: the
-    node's own count of stalls, before and after a call.
-
-    The count has only processor time, and its bound depends on the speed of this machine: see
-    `watched_node`. Other programs still add to that time, since they share caches and cores, but
-    not always: a call that is free of stalls once has passed.
+def test_calls_leave_the_loop_free(
+    node: NodeProcess, path: str, body: bytes, expected: bytes
+) -> None:
+    """Goal: values arrive unchanged, and no turn of the loop computes for more than 20 ms. Method:
+    the node's own count of stalls, before and after a call.
     """
-    content = json.dumps(body).encode()
-    check_free(node, f"{node.ingress}/{path}", content)
+    check_free(node, lambda: check_call(node, path, body, expected))
+
+
+def test_state_leaves_the_loop_free(node: NodeProcess) -> None:
+    """Goal and method: as above. Queries show the value, and not how it is stored."""
+    for handler in ("keep", "read", "read_lazily"):
+        check_free(node, partial(check_call, node, f"Kept/b/{handler}", b"0", b"true"))
+    digest = hashlib.sha256(VALUE).hexdigest()
+    columns = "concat(value_length, ' ', encode(sha256(value), 'hex'))"
+    assert f"{len(VALUE)} {digest}".encode() in ask(node, f"SELECT {columns} FROM state")
+    entries = "sys_journal WHERE entry_type = 'Command: SetState' LIMIT 1"
+    stored = pb.SetStateCommandMessage(key=b"value", value=pb.Value(content=VALUE))
+    digest = hashlib.sha256(stored.SerializeToString()).hexdigest()
+    columns = "concat(raw_length, ' ', encode(sha256(raw), 'hex'))"
+    assert f"{stored.ByteSize()} {digest}".encode() in ask(node, f"SELECT {columns} FROM {entries}")
+
+
+def test_an_awakeable_leaves_the_loop_free(node: NodeProcess) -> None:
+    """Goal and method: as above, with a value from a client for a handler that runs."""
+
+    def resolve() -> None:
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(check_call, node, "Large/wait", b"0", b"true")
+            name = awakeables.get(timeout=ANSWER_WITHIN_S)
+            url = f"{node.ingress}/restate/awakeables/{name}/resolve"
+            assert http(url, VALUE, ANSWER_WITHIN_S)[0] == 202
+            waiting.result()
+
+    check_free(node, resolve)
 
 
 @pytest.mark.parametrize(
@@ -123,16 +192,44 @@ def test_calls_leave_the_loop_free(node: NodeProcess, path: str, body: object) -
 )
 def test_lists_leave_the_loop_free(node: NodeProcess, query: str) -> None:
     """Goal and method: as above, with what the calls have left."""
-    check_free(node, f"{node.admin}/query", json.dumps({"query": query}).encode())
+    check_free(node, lambda: ask(node, query))
 
 
-def check_free(node: NodeProcess, url: str, content: bytes) -> None:
-    """Fails if there are stalls each time."""
+def test_many_handlers_send_large_values_at_once(node: NodeProcess) -> None:
+    """Goal: a node with 2 GB survives, and has less than one copy of each value. Method: its memory
+    while twelve handlers return one.
+    """
+    process = psutil.Process(node.running.pid)
+    highest = before = process.memory_info().rss
+    with ThreadPoolExecutor(HANDLERS) as pool:
+        calls = [pool.submit(check_call, node, "Large/give", b"0", VALUE) for _ in range(HANDLERS)]
+        while futures.wait(calls, timeout=0.05).not_done:
+            highest = max(highest, process.memory_info().rss)
+    for done in calls:
+        done.result()
+    assert highest - before < HANDLERS * len(VALUE)
+
+
+def check_call(node: NodeProcess, path: str, body: bytes, expected: bytes) -> None:
+    status, answer = http(f"{node.ingress}/{path}", body, ANSWER_WITHIN_S)
+    assert (status, answer == expected) == (200, True), answer[:1000]
+
+
+def ask(node: NodeProcess, query: str) -> bytes:
+    content = json.dumps({"query": query}).encode()
+    status, answer = http(f"{node.admin}/query", content, ANSWER_WITHIN_S)
+    assert status == 200, answer[:1000]
+    return answer
+
+
+def check_free(node: NodeProcess, work: Callable[[], object]) -> None:
+    """Fails if there are stalls each time. Other programs add to the processor time of a turn,
+    since they share caches and cores, but not always.
+    """
     for _ in range(REPETITIONS_MAX):
         before = stalls(node)
-        status, answer = http(url, content, ANSWER_WITHIN_S)
-        assert status == 200, answer[:1000]
+        work()
         if stalls(node) == before:
             return
     blocked = [line for line in node.log.read_text().splitlines() if "loop was blocked" in line]
-    pytest.fail("\n".join([f"{url} held the loop each time:", *blocked[-10:]]))
+    pytest.fail("\n".join(["the loop was held each time:", *blocked[-10:]]))

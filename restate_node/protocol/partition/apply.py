@@ -82,6 +82,8 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
             notifications.take_response(machine, command)
         case wal.Notify():
             notifications.take_signal(machine, command)
+        case wal.NotifyInPieces():
+            notifications.take_signal_in_pieces(machine, command)
         case wal.FireTimer():
             notifications.fire_timer(machine, command)
         case wal.AttachTo():

@@ -178,7 +178,8 @@ class Ingress:
         """Send a large result while it is read. Raises TimeoutError, Unanswered."""
         await memory.hold(PIECE_BYTES_MAX)
         for number in range(result.pieces):
-            piece = await self._client.read_result(invocation, result, number)
+            async with self._memory.pieces.place():
+                piece = await self._client.read_result(invocation, result, number)
             more = number + 1 < result.pieces
             async with asyncio.timeout(PIECE_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": piece, "more_body": more})
@@ -410,7 +411,12 @@ class Ingress:
         except MalformedMessage as error:
             raise Refused(400, f"bad awakeable id: {error}") from None
         with self._memory.share() as memory:
-            body = await request.body(receive, self._body_bytes_max(), memory).read()
+            rest = request.body(receive, self._body_bytes_max(), memory)
+            body = await rest.read(self._client.piece_bytes if path.resolve else None)
+            if not rest.is_complete:
+                index = SignalIndex(number)
+                await _answered(self._client.resolve_in_pieces(invocation, index, body, rest))
+                return IngressResponse(202)
             outcome: Outcome = Success(body)
             if not path.resolve:
                 outcome = Failure(REJECTED_CODE, body.decode(errors="replace"))

@@ -21,11 +21,15 @@ from msgspec.structs import replace
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.sticky_keys import StickyKeys
 from restate_node.runtime.memory_budget import SMALL_BYTES, Share
+from restate_node.runtime.piece_window import PieceWindow
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
 from restate_node.types.invocation_messages import (
     Attached,
     AttachInvocation,
+    Controlled,
+    ControlStatus,
+    NotifyInPieces,
     NotifyInvocation,
     PieceRead,
     ReadPiece,
@@ -41,18 +45,20 @@ from restate_node.types.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.journal import Entry
+from restate_node.types.journal import Entry, SignalIndex
 from restate_node.types.large_values import (
     INLINE_BYTES_MAX,
     PIECE_BYTES,
     LargeValue,
     Piece,
+    Reference,
     new_reference,
 )
 from restate_node.types.processor_messages import Proposed
 from restate_node.types.records import RECORD_BYTES_MAX
 from restate_node.types.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
 from restate_node.types.targets import Target, TargetKind
+from restate_node.wire import journal_codec
 
 MEMORY_TIMEOUT_S: Final = 60.0
 OUTCOMES_PER_BODY: Final = 4
@@ -101,6 +107,7 @@ class InvocationClient:
         self._clock = clock
         self._rng = rng
         self._keys = StickyKeys(calls.distance, rng, concurrency_limit)
+        self._window = PieceWindow()
         self._cluster_format = cluster_format
 
     @property
@@ -141,16 +148,38 @@ class InvocationClient:
         """Send the argument in pieces; the invocation has its beginning. Returns the invocation to
         submit. Raises Unanswered, and what the reading of the rest raises.
         """
-        assert invocation.argument, "a large value has at least one piece"
+        reference, pieces = await self._send_value(invocation.id, invocation.argument, rest)
+        return replace(invocation, argument=reference, pieces=pieces)
+
+    async def resolve_in_pieces(
+        self, invocation: RawInvocationId, index: SignalIndex, beginning: bytes, rest: PieceReader
+    ) -> None:
+        """Resolve an awakeable with a large value. Raises as `send_argument` does."""
+        reference, pieces = await self._send_value(invocation, beginning, rest)
+        entry = journal_codec.signal(index, Success(reference))
+        answer = await self._calls.call(
+            partition_key_of_id(invocation),
+            lambda partition: NotifyInPieces(partition, invocation, entry, pieces),
+            Controlled,
+        )
+        if answer.status is not ControlStatus.DONE:
+            raise Unanswered("the beginning of the value is no longer kept")
+
+    async def _send_value(
+        self, invocation: RawInvocationId, beginning: bytes, rest: PieceReader
+    ) -> tuple[Reference, int]:
+        """Returns its reference and the number of pieces."""
+        assert beginning, "a large value has at least one piece"
         reference = new_reference(self._rng, self._clock.monotonic())
-        number, read = 0, invocation.argument
+        number, read = 0, beginning
         while read:
             for start in range(0, len(read), PIECE_BYTES):
                 piece = Piece(reference, number, read[start : start + PIECE_BYTES])
-                await self._send_piece(invocation.id, piece)
+                async with self._window.place():
+                    await self._send_piece(invocation, piece)
                 number += 1
             read = await rest.read(INLINE_BYTES_MAX)
-        return replace(invocation, argument=reference, pieces=number)
+        return reference, number
 
     async def _send_piece(self, invocation: RawInvocationId, piece: Piece) -> None:
         await self._calls.call(

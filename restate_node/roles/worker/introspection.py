@@ -43,7 +43,7 @@ from restate_node.protocol.partition.tables import (
     service_prefix,
     successor,
 )
-from restate_node.protocol.partition.value_table import large_value_in, pieces_of, size_of, whole
+from restate_node.protocol.partition.value_table import large_value_in, size_of
 from restate_node.roles.worker import flow_rows
 from restate_node.roles.worker.invocation_lists import read_listed
 from restate_node.roles.worker.invocation_rows import (
@@ -54,6 +54,7 @@ from restate_node.roles.worker.invocation_rows import (
     state_values,
     status_values,
 )
+from restate_node.roles.worker.large_cells import LargeCell, cell_of
 from restate_node.types import introspection as sql
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.failure_texts import failure_text
@@ -72,7 +73,7 @@ from restate_node.types.partition_keys import partition_key_of_key, partition_ke
 from restate_node.types.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
 from restate_node.wire.journal_texts import Called, LargeText, call_of, describe
-from restate_node.wire.service_pieces import Part, size_of_parts, with_values
+from restate_node.wire.service_pieces import with_values
 
 PAGE_BYTES_MAX: Final = 1024 * 1024
 PAGE_ROWS_MAX: Final = 256
@@ -81,7 +82,7 @@ EXAMINED_MAX: Final = 1024
 PAGE_S_MAX: Final = 0.002
 FIRST_SCAN_ROWS: Final = 2
 SCAN_ROWS_MAX: Final = 64
-_SIZED: Final = (str, bytes, LargeText)
+_SIZED: Final = (str, bytes, LargeText, LargeCell)
 """Values that may be large."""
 SCAN_BYTES_MAX: Final = 256 * 1024
 
@@ -145,15 +146,15 @@ def _row_bytes(view: View, kind: _Kind, row: bytes, wanted: Wanted) -> int:
 
 
 async def write_large_texts(page: Rows) -> None:
-    """Write the texts of large entries, and let the loop take turns meanwhile."""
+    """Fill the large cells, and let the loop take turns meanwhile. Raises RpcFailure."""
     for row in page.rows:
         for column, value in enumerate(row):
-            if isinstance(value, LargeText):
+            if isinstance(value, LargeText | LargeCell):
                 row[column] = await _written(value)
 
 
-async def _written(text: LargeText) -> str:
-    steps = text.steps()
+async def _written(cell: LargeText | LargeCell) -> object:
+    steps = cell.steps()
     while True:
         try:
             next(steps)
@@ -266,17 +267,18 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     is_large = large_value_in(view.store, raw) is not None
     if wanted <= _SMALL_IN_ENTRY and not is_large:
         return values
-    entry = small = decode_entry(key, raw)[1].entry
+    entry = decode_entry(key, raw)[1].entry
+    payload: bytes | LargeCell = entry.payload
     if is_large:
-        parts = with_values(entry.payload, partial(large_value_in, view.store))
-        values["raw_length"] = size_of_parts(parts)
-        if wanted & _CONTENTS_OF_ENTRY:
-            entry = Entry(entry.kind, b"".join(_contents(view, parts)))
-    values["raw"] = entry.payload if "raw" in wanted else None
+        payload = LargeCell(view.store, with_values(payload, partial(large_value_in, view.store)))
+    values["raw_length"] = len(payload)
+    values["raw"] = payload if "raw" in wanted else None
     if wanted <= _UNDESCRIBED:
         return values
-    called = _called(view, invocation, small)
-    text = describe(entry if "entry_json" in wanted else small, called)
+    called = _called(view, invocation, entry)
+    if isinstance(payload, LargeCell) and "entry_json" in wanted:
+        entry = Entry(entry.kind, b"".join(payload.pieces()))
+    text = describe(entry, called)
     values |= {
         "entry_type": text.type,
         "name": text.name,
@@ -291,11 +293,6 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
         callee = called.invocation
         values["invoked_id"] = None if callee is None else id_text(callee)
     return values
-
-
-def _contents(view: View, parts: list[Part]) -> Iterator[bytes]:
-    for part in parts:
-        yield from (part,) if isinstance(part, bytes) else pieces_of(view.store, part)
 
 
 def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
@@ -345,13 +342,12 @@ _IN_KEY_OF_STATE: Final = frozenset(
 def _state(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     owner, position = owner_in(key)
     name = key[position:].decode()
-    value = whole(view.store, raw) if wanted & _CONTENTS_OF_STATE else b""
     return {
         **_owned(owner),
         "key": name,
         "key_length": len(name.encode()),
-        "value_utf8": _text(value) if "value_utf8" in wanted else None,
-        "value": value if "value" in wanted else None,
+        "value_utf8": cell_of(view.store, raw, as_text=True) if "value_utf8" in wanted else None,
+        "value": cell_of(view.store, raw) if "value" in wanted else None,
         "value_length": size_of(view.store, raw),
     }
 
@@ -388,12 +384,11 @@ def _promise(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
         "completed": promise.outcome is not None,
     }
     match promise.outcome:
-        case Success(stored):
-            value = whole(view.store, stored) if wanted & _CONTENTS_OF_PROMISE else b""
+        case Success(value):
             if "completion_success_value" in wanted:
-                values["completion_success_value"] = value
+                values["completion_success_value"] = cell_of(view.store, value)
             if "completion_success_value_utf8" in wanted:
-                values["completion_success_value_utf8"] = _text(value)
+                values["completion_success_value_utf8"] = cell_of(view.store, value, as_text=True)
         case Failure(code, message):
             values["completion_failure"] = failure_text(code, message)
         case None:
@@ -408,13 +403,6 @@ def _owned(owner: StateOwner) -> Values:
         "service_name": owner.service,
         "service_key": owner.key,
     }
-
-
-def _text(raw: bytes) -> str | None:
-    try:
-        return raw.decode()
-    except UnicodeDecodeError:
-        return None
 
 
 _KINDS: Final = {
@@ -438,3 +426,5 @@ _KINDS: Final = {
     )
 }
 assert _KINDS.keys() == sql.PARTITION_TABLES.keys(), "a table without rows"
+TABLES_WITH_VALUES: Final = frozenset(name for name, kind in _KINDS.items() if kind.contents)
+"""Their pages need `write_large_texts`."""

@@ -70,6 +70,7 @@ from restate_node.types.invocation_messages import (
     AttachInvocation,
     AttachStatus,
     ControlInvocation,
+    NotifyInPieces,
     NotifyInvocation,
     PieceRead,
     ReadPiece,
@@ -121,7 +122,9 @@ class LeaderWork:
         self._unknown = UnknownInvocations(store, self._attach)
         self.schedules = Schedules(store, term, services)
         self._timers = Timers(store, term, context.clock, self.schedules)
-        self._outbox = Outbox(partition, store, term, context.log, services.partition_table)
+        self._outbox = Outbox(
+            partition, store, term, context.log, services.partition_table, services.memory.pieces
+        )
         self._observer = InvocationObserver(partition.id, store, context)
         self.invoker = Invoker(
             store, services, self, context.tasks, context.clock, context.rng, self._observer
@@ -325,6 +328,14 @@ class LeaderWork:
         self._admit(key)
         self._write(key, wal.PauseQueue(request.queue, request.is_paused), reply)
 
+    def notify_in_pieces(self, request: NotifyInPieces, reply: Reply) -> None:
+        """Answers by `reply`, when it was applied; raises RpcFailure."""
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        ticket, committed = self._ticket(reply)
+        notify = wal.Notify(request.invocation, request.signal)
+        self._take(key, wal.NotifyInPieces(notify, request.pieces, ticket), committed)
+
     def patch_state(self, request: PatchState, reply: Reply) -> None:
         """Answers by `reply`, when it is in the log; raises RpcFailure."""
         key = partition_key_of_key(request.key, request.scope)
@@ -362,13 +373,7 @@ class LeaderWork:
         """Answers by `reply`, when it was applied; raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
-        ticket = self._context.rng.randbytes(TICKET_BYTES)
-        self._submissions.operate(ticket, reply)
-
-        def committed(result: Lsn | AppendFailed) -> None:
-            if isinstance(result, AppendFailed):
-                self._submissions.operation_failed(ticket, _failure_of(result))
-
+        ticket, committed = self._ticket(reply)
         command = wal.Operate(
             ticket,
             request.invocation,
@@ -406,6 +411,17 @@ class LeaderWork:
         else:
             self._check_questions()
             self._submissions.wait(call.id, reply, is_new, self._loop.time())
+
+    def _ticket(self, reply: Reply) -> tuple[bytes, OnCommitted]:
+        """For a command that is answered when it was applied."""
+        ticket = self._context.rng.randbytes(TICKET_BYTES)
+        self._submissions.operate(ticket, reply)
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            if isinstance(result, AppendFailed):
+                self._submissions.operation_failed(ticket, _failure_of(result))
+
+        return ticket, committed
 
     def _large(self, outcome: Outcome | None) -> LargeValue | None:
         return large_value_in(self._store, outcome.value) if isinstance(outcome, Success) else None

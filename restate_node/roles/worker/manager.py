@@ -28,7 +28,7 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.introspection import write_large_texts
+from restate_node.roles.worker.introspection import TABLES_WITH_VALUES, write_large_texts
 from restate_node.roles.worker.log_trimmer import LedPartition, LogTrimmer
 from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.partition_store import PartitionStore
@@ -41,10 +41,10 @@ from restate_node.types import metrics
 from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.ingestion import IngestBatch
-from restate_node.types.introspection import SYS_JOURNAL
 from restate_node.types.invocation_messages import (
     AttachInvocation,
     ControlInvocation,
+    NotifyInPieces,
     NotifyInvocation,
     ReadPiece,
     ReadRows,
@@ -123,6 +123,7 @@ class PartitionManager:
         self._router.on(IngestBatch, self._on_ingest)
         self._router.on(AttachInvocation, self._on_attach)
         self._router.on(NotifyInvocation, self._on_notify)
+        self._router.on(NotifyInPieces, self._on_notify_in_pieces)
         self._router.on(ControlInvocation, self._on_control_invocation)
         self._router.on(SubmitScheduleChange, self._on_schedule_change)
         self._router.on(ReadSchedules, self._on_read_schedules)
@@ -219,6 +220,9 @@ class PartitionManager:
     def _on_notify(self, _: Peer, request: NotifyInvocation, reply: Reply) -> None:
         self._processor(request.partition).work.notify(request, reply)
 
+    def _on_notify_in_pieces(self, _: Peer, request: NotifyInPieces, reply: Reply) -> None:
+        self._processor(request.partition).work.notify_in_pieces(request, reply)
+
     def _on_control_invocation(self, _: Peer, request: ControlInvocation, reply: Reply) -> None:
         self._processor(request.partition).work.control(request, reply)
 
@@ -236,7 +240,7 @@ class PartitionManager:
         async with self._reading:
             began_s = self._context.clock.monotonic()
             page = self._processor(request.partition).work.read_rows(request)
-            if request.table == SYS_JOURNAL.name:
+            if request.table in TABLES_WITH_VALUES:
                 await write_large_texts(page)
             took_s = self._context.clock.monotonic() - began_s
             await asyncio.sleep(took_s if request.after else 0)

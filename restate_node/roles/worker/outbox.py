@@ -22,6 +22,7 @@ from restate_node.protocol.partition.value_table import large_value_in, pieces_o
 from restate_node.roles.worker.log import Log, LogAppender
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.term import Term
+from restate_node.runtime.piece_window import PieceWindow
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogId
 from restate_node.types.large_values import LargeValue, Piece
@@ -49,12 +50,14 @@ class Outbox:
         term: Term,
         log: Log,
         table: Watch[PartitionTable],
+        window: PieceWindow,
     ) -> None:
         self._partition = partition
         self._store = store
         self._term = term
         self._log = log
         self._table = table
+        self._window = window
         self._appenders: dict[LogId, LogAppender] = {}
         self._look = asyncio.Event()
         self._next = 1
@@ -104,8 +107,9 @@ class Outbox:
         for index, content in enumerate(pieces_of(self._store, value)):
             command = KeepPiece(Piece(value.reference, index, content), sender)
             envelope = Envelope(None, message.partition_key, command, message.at_ms)
-            await _room(appender)
-            await appender.append(pack_parts(self._term.encode(envelope)))
+            async with self._window.place():
+                await _room(appender)
+                await appender.append(pack_parts(self._term.encode(envelope)))
 
     def _envelope(self, number: int, message: OutboxMessage) -> Envelope:
         producer = PartitionProducer(self._partition.id, number)

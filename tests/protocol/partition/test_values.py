@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.partition.effects import Accepted, ArgumentMissing
+from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Operated
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import (
     StateEntry,
@@ -15,11 +15,20 @@ from restate_node.protocol.partition.tables import (
 from restate_node.protocol.partition.value_table import KEPT_MS, PIECE, SENDER, VALUE, whole
 from restate_node.types import wal
 from restate_node.types.ids import PartitionId
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import Caller, Invocation, RawInvocationId, Retention, raw_id
+from restate_node.types.invocation_messages import Control, ControlStatus
+from restate_node.types.invocations import (
+    Caller,
+    Invocation,
+    RawInvocationId,
+    Retention,
+    Success,
+    raw_id,
+)
+from restate_node.types.journal import SignalIndex
 from restate_node.types.large_values import MARK, Piece, Reference
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
+from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -95,6 +104,20 @@ def test_a_call_without_its_argument_has_no_effect(sent: tuple[int, ...]) -> Non
     assert book.find(CALL) is None
     assert book.of(Accepted) == []
     assert book.of(ArgumentMissing) == [ArgumentMissing(CALL, 0)]
+
+
+@pytest.mark.parametrize(
+    ("sent", "status"), [(2, ControlStatus.NOT_FOUND), (3, ControlStatus.DONE)]
+)
+def test_a_signal_needs_all_its_pieces(sent: int, status: ControlStatus) -> None:
+    """Goal: the client learns whether its awakeable is resolved. Method: a piece is missing."""
+    book = Ledger()
+    call = book.call(sdk.service())
+    send(book, *range(sent))
+    notify = wal.Notify(call, journal_codec.signal(SignalIndex(17), Success(LARGE)))
+    book.write(7, wal.NotifyInPieces(notify, 3, b"t"))
+    assert book.of(Operated) == [Operated(b"t", status)]
+    assert book.record(call).entries == 1 + (status is ControlStatus.DONE)
 
 
 def test_state_holds_a_value_and_has_the_version_of_its_content() -> None:

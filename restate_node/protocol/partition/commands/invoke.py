@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.partition.commands.values import has_argument
+from restate_node.protocol.partition.commands.values import has_pieces
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
 from restate_node.protocol.partition.flow.scheduler import queue_of
 from restate_node.protocol.partition.flow.tree import Phase
@@ -36,7 +36,7 @@ def invoke(machine: Machine, command: Invoke) -> None:
     if record is not None and record.stands_for(call.random_seed):
         _join(machine, call, record)
         return
-    if not has_argument(machine, call):
+    if call.pieces and not has_pieces(machine, call.argument, call.pieces):
         machine.effects.append(ArgumentMissing(call.id, call.random_seed))
         return
     if record is not None:

@@ -7,7 +7,8 @@ from typing import assert_never
 from restate_node.protocol.partition.commands.flow import retry
 from restate_node.protocol.partition.commands.operate import cancel
 from restate_node.protocol.partition.commands.schedules import end_run
-from restate_node.protocol.partition.commands.values import forget_value
+from restate_node.protocol.partition.commands.values import forget_value, has_pieces
+from restate_node.protocol.partition.effects import Operated
 from restate_node.protocol.partition.invocation_table import (
     Stage,
     Waiter,
@@ -25,9 +26,17 @@ from restate_node.protocol.partition.timer_table import (
     read_timer,
     without_timer,
 )
+from restate_node.types.invocation_messages import ControlStatus
 from restate_node.types.invocations import NOT_FOUND
 from restate_node.types.journal import CANCEL_SIGNAL, MessageType, SignalIndex
-from restate_node.types.wal import AttachTo, FireTimer, Notify, Respond, TruncateOutbox
+from restate_node.types.wal import (
+    AttachTo,
+    FireTimer,
+    Notify,
+    NotifyInPieces,
+    Respond,
+    TruncateOutbox,
+)
 
 CANCEL = SignalIndex(CANCEL_SIGNAL)
 
@@ -41,6 +50,15 @@ def take_signal(machine: Machine, command: Notify) -> None:
         cancel(machine, command.invocation, record, command.signal)
     else:
         notify(machine, command.invocation, record, command.signal)
+
+
+def take_signal_in_pieces(machine: Machine, command: NotifyInPieces) -> None:
+    """Deliver a signal if its value is complete."""
+    status = ControlStatus.NOT_FOUND
+    if has_pieces(machine, command.notify.signal.payload, command.pieces):
+        status = ControlStatus.DONE
+        take_signal(machine, command.notify)
+    machine.effects.append(Operated(command.ticket, status))
 
 
 def take_response(machine: Machine, command: Respond) -> None:

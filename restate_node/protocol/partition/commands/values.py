@@ -3,7 +3,7 @@
 sender              until that record comes, the value is held by
 a run               the row that lists the run; reports of a run that has ended are dropped
 another partition   a row for that partition, which sends its message until it is delivered
-a client            nothing, since the client may leave; a call that comes too late is rejected
+a client            nothing, since the client may leave; a late request is rejected
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from restate_node.protocol.partition.value_table import (
     with_piece,
     without_value,
 )
-from restate_node.types.invocations import Invocation
 from restate_node.types.large_values import Piece, Reference
 from restate_node.types.wal import Dedup, KeepPiece, PartitionProducer, SendingRun
 
@@ -51,12 +50,10 @@ def release_sent(machine: Machine, applied: Dedup | None) -> None:
         machine.put(held_by_sender(applied.partition, None))
 
 
-def has_argument(machine: Machine, call: Invocation) -> bool:
-    """False if a client has sent pieces, and some are missing."""
-    if not call.pieces:
-        return True
-    value = large_value_in(machine.rows, call.argument)
-    return value is not None and value.pieces == call.pieces
+def has_pieces(machine: Machine, data: bytes, pieces: int) -> bool:
+    """Whether all pieces are there that a client has sent for an argument or entry."""
+    value = large_value_in(machine.rows, data)
+    return value is not None and value.pieces == pieces
 
 
 def forget_value(machine: Machine, timer: Timer) -> None:

@@ -341,7 +341,7 @@ class Attempt:
         session, exchange, sender = self._session, self._exchange, self._sender
         if session is None or exchange is None or sender is None:
             return
-        left_s = max(self._last_activity, sender.read_at) + self._timeout_s() - self._loop.time()
+        left_s = max(self._last_activity, sender.sent_at) + self._timeout_s() - self._loop.time()
         if left_s <= 0:
             if self._asked_to_suspend or not self._place.is_bidirectional:
                 self._is_aborted = True

@@ -182,7 +182,8 @@ class InvocationRun:
 
     async def write_piece(self, piece: Piece) -> None:
         """See `Reporter`."""
-        await self._log.write_piece(piece, SendingRun(self.invocation, self.number))
+        async with self._services.memory.pieces.place():
+            await self._log.write_piece(piece, SendingRun(self.invocation, self.number))
         self._memory.reuse(len(piece.content))
 
     def stored(self, effect: Stored) -> None:

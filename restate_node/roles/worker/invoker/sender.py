@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from restate_node.protocol.partition.tables import TableReader
-from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, pieces_of
+from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.services import Exchange
 from restate_node.runtime.tasks import TaskCenter, TaskKind
@@ -38,8 +38,9 @@ class Sender:
         self._is_busy = True
         self._is_finished = False
         self._task: asyncio.Task[None] | None = None
-        self.read_at = 0.0
-        """When the SDK last read something that had to wait for it, by the time of the loop."""
+        self._loop = asyncio.get_running_loop()
+        self.sent_at = 0.0
+        """When the journal or a large value last made progress, by the time of the loop."""
 
     async def open(self, chunks: Iterable[bytes]) -> None:
         """Send Start and journal, in chunks of whole frames. Raises ValueDeleted."""
@@ -97,13 +98,15 @@ class Sender:
             if isinstance(part, bytes):
                 await self._write(part)
                 continue
-            for piece in pieces_of(self._store, part):
+            for number in range(part.pieces):
+                async with self._memory.pieces.place():
+                    piece = read_piece(self._store, part.reference, number)
+                    await asyncio.sleep(0)
                 await self._write(piece)
-                await asyncio.sleep(0)
 
     async def _write(self, data: bytes) -> None:
         if data:
             self._exchange.send(data)
         if self._exchange.backlog_bytes > BACKLOG_BYTES_MAX:
             await self._exchange.drained()
-            self.read_at = asyncio.get_running_loop().time()
+        self.sent_at = self._loop.time()

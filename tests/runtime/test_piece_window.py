@@ -1,0 +1,32 @@
+"""Few pieces move at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from restate_node.runtime.piece_window import PIECES_MAX, PLACE_S_MAX, PieceWindow
+from restate_node.runtime.simulated.loop import SimLoop, simulate
+
+
+@pytest.mark.parametrize("takes_s", [0.1, 0.3, 60.0])
+def test_a_place_is_free_when_its_piece_has_moved_or_is_stuck(takes_s: float) -> None:
+    """Goal: a log that does not answer stops no others, and no place is given twice. Method: when
+    three windows of pieces begin.
+    """
+    began = Counter[float]()
+
+    async def main(loop: SimLoop) -> None:
+        window, start_s = PieceWindow(), loop.time()
+
+        async def move() -> None:
+            async with window.place():
+                began[round(loop.time() - start_s, 2)] += 1
+                await asyncio.sleep(takes_s)
+
+        await asyncio.gather(*(move() for _ in range(3 * PIECES_MAX)))
+
+    simulate(1, main)
+    assert began == {number * min(takes_s, PLACE_S_MAX): PIECES_MAX for number in range(3)}
