@@ -5,7 +5,7 @@ import { query, request, sql, Unreachable } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count } from "./format.js";
-import { deploymentOf, mayWrite, serviceNamed } from "./session.js";
+import { deploymentOf, mayWrite, newerDeployment, serviceNamed } from "./session.js";
 import { invocationLink, statusBadge } from "./status.js";
 import { button, checkbox, notice, select, snippet, toast } from "./widgets.js";
 
@@ -116,8 +116,8 @@ export const restartButton = (invocation, { index }) =>
 
 function confirm(action, invocation, from) {
   const pinned = invocation.pinned_deployment_id;
-  const latest = serviceNamed(invocation.target_service_name)?.deployment_id;
-  const isOutdated = action.path === "resume" && pinned && latest && pinned !== latest;
+  const latest = newerDeployment(invocation);
+  const isOutdated = action.path === "resume" && latest;
   const parameters = { from, deployment: isOutdated ? "keep" : null };
   openDialog({
     title: `${action.verb}: ${invocation.target}`,

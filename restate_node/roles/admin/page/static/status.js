@@ -4,6 +4,7 @@ import { to, toInvocation } from "./address.js";
 import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
 import { CANCEL_SIGNAL, objectOf, readHistory, readHolder } from "./journal.js";
+import { newerDeployment } from "./session.js";
 import { badge, link, moment, notice } from "./widgets.js";
 
 const CHAIN_MAX = 4;
@@ -68,6 +69,8 @@ export function explanation(chain) {
   ]);
   const [{ invocation, steps }] = chain;
   const isCancelling = invocation.status !== "completed" && steps.some((step) => step.isCancel);
+  const isLeftBehind =
+    ["paused", "backing-off"].includes(invocation.status) && newerDeployment(invocation);
   return notice(
     isStuck ? "bad" : statusOf(chain.at(-1).invocation)[0],
     h(
@@ -75,6 +78,7 @@ export function explanation(chain) {
       clauses,
       ".",
       isStuck && " These invocations wait for each other: cancel one of them.",
+      isLeftBehind && " It does not use the newer deployment until you retry or resume it there.",
       isCancelling && " It was cancelled, but its handler has not ended yet. Kill ends it at once.",
     ),
   );

@@ -1,0 +1,249 @@
+"""What users do with the page, in a real browser against real nodes."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+from playwright.sync_api import Locator, Page, Route, expect
+
+from tests.page.browser import PHONE
+from tests.page.shop import WITHIN_S, call, cluster, faults, greeter, register, send
+from tests.process.node_processes import NodeProcess, eventually, http
+from tests.process.sdk_services import serve_here
+
+pytestmark = pytest.mark.process
+
+PEAR = {"name": "pear", "amount": 2}
+MARKUP = "<img src=x onerror=alert(1)>'/?#%&"
+
+
+def visit(page: Page, node: NodeProcess, view: str) -> None:
+    page.goto(f"{node.admin}/ui/#/{view}")
+
+
+def press(within: Page | Locator, name: str) -> None:
+    within.get_by_role("button", name=name, exact=True).click()
+
+
+def see(page: Page, text: str) -> None:
+    expect(page.locator("body")).to_contain_text(text)
+
+
+def confirm(page: Page, verb: str) -> None:
+    press(page.get_by_role("dialog"), verb)
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def failing_checkout(node: NodeProcess, customer: str, error: str) -> str:
+    faults[customer], key = error, quote(customer, safe="")
+    call(node, f"Cart/{key}/add", PEAR)
+    return send(node, f"Cart/{key}/checkout")
+
+
+def test_first_steps(page: Page, tmp_path: Path) -> None:
+    """Goal: a newcomer gets from an empty node to a result, and the curl command works too."""
+    with cluster(tmp_path, 1) as [node]:
+        page.goto(node.admin)
+        page.get_by_label("Address of the service").fill(serve_here(greeter))
+        press(page, "Check")
+        see(page, "Found 1 service")
+        assert json.loads(http(f"{node.admin}/services")[1]) == {"services": []}
+        press(page, "Register")
+        page.get_by_label("Input").fill("7")
+        see(page, "input must be of type string")
+        expect(page.get_by_role("button", name="Call")).to_be_disabled()
+        page.get_by_label("Input").fill('"O\'Hara"')
+        press(page, "Call")
+        see(page, "Hello O'Hara")
+        command = page.locator(".snippet pre").inner_text()
+        assert subprocess.check_output(command, shell=True) == b'"Hello O\'Hara"'
+        page.get_by_label("Delay").fill("1h 30m")
+        press(page, "Call")
+        see(page, "starts in 1.5 h")
+
+
+def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
+    """Goal: the overview leads to the cause, and the invocation ends on a mended deployment."""
+    failing_checkout(node, "anna", "no such column")
+    visit(page, node, "")
+    page.get_by_role("row").filter(has_text="no such column").get_by_role("link").click()
+    see(page, "has failed once in the step debit card")
+    press(page, "Retry now…")
+    confirm(page, "Retry now")
+    see(page, "is paused after a failure")
+    del faults["anna"]
+    register(node)
+    see(page, "newer deployment")
+    press(page, "Resume…")
+    page.get_by_label("Deployment").select_option("latest")
+    confirm(page, "Resume")
+    see(page, "This invocation succeeded")
+    newest = json.loads(http(f"{node.admin}/deployments")[1])["deployments"][-1]
+    see(page, newest["uri"])
+    page.get_by_role("button", name="output").click()
+    see(page, "receipt for anna")
+    faults["anna"] = "the step must not run again"
+    press(page, "Restart from this step…")
+    confirm(page, "Restart")
+    see(page, "Restart of")
+    see(page, "This invocation succeeded")
+
+
+def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
+    """Goal: one sentence names the holder of a key and its failure; a kill names its reach."""
+    failing_checkout(node, "ben", "card declined")
+    visit(page, node, f"invocations/{send(node, 'Cart/ben/add', PEAR)}")
+    see(page, "held by Cart/ben/checkout, which waits for Payment/charge, which has failed")
+    page.get_by_role("link", name="Cart/ben/checkout").click()
+    page.get_by_role("button", name="call Payment/charge").click()
+    expect(page.locator(".callee")).to_contain_text("card declined")
+    press(page, "Kill…")
+    see(page, "also reaches 1 call")
+    confirm(page, "Kill")
+    see(page, "failed, and is not retried")
+    visit(page, node, f"invocations/{send(node, 'Cart/ben/reenter')}")
+    see(page, "wait for each other")
+
+
+def test_a_filter_selects_what_is_cancelled(page: Page, node: NodeProcess) -> None:
+    """Goal: search works by keyboard, a filter is an address, and an action keeps to it."""
+    for key in ("bulk-1", "bulk-1", "bulk-2"):
+        send(node, f"Cart/{key}/add?delay=1h", PEAR)
+    visit(page, node, "cluster")
+    see(page, "Nodes")
+    page.keyboard.type("/bulk-\n")
+    see(page, "3 invocations")
+    page.get_by_label("Key", exact=True).fill("bulk-1")
+    press(page, "Filter")
+    page.reload()
+    press(page, "Cancel…")
+    see(page, "This changes 2 invocations")
+    confirm(page, "Cancel all")
+    see(page, "No invocation matches")
+    page.keyboard.type("/bulk-\n")
+    expect(page.locator("tbody tr")).to_have_count(1)
+    page.keyboard.press("j")
+    see(page, "New rows wait")  # The list was drawn again, and the row has kept the focus.
+    page.keyboard.press("Enter")
+    expect(page.locator("h1")).to_contain_text("Cart/bulk-2/add")
+
+
+def test_state_is_edited_in_its_scope(page: Page, node: NodeProcess) -> None:
+    """Goal: an edit keeps all digits, and leaves the same key outside its scope alone."""
+    call(node, "Cart/cleo/add", PEAR)
+    call(node, "restate/scope/eu/call/Cart/cleo/add", PEAR)
+    visit(page, node, "state?service=Cart&key=cleo&scope=eu&find=cleo")
+    press(page, "Edit")
+    page.get_by_label("New value of total").fill("9007199254740993")
+    press(page, "Review…")
+    confirm(page, "Save 1 change")
+    see(page, "Your change is saved")
+    expect(page.locator(".entry pre").last).to_have_text("9007199254740993")
+    page.get_by_role("link", name="cleo", exact=True).click()
+    expect(page.locator(".entry pre").last).to_have_text("2")
+
+
+def test_a_stale_edit_is_refused(page: Page, node: NodeProcess) -> None:
+    """Goal: no edit overwrites a handler's write, whether that comes before or after the click."""
+
+    def edit() -> None:
+        press(page, "Edit")
+        page.get_by_label("New value of total").fill("99")
+        press(page, "Review…")
+
+    def overtake(route: Route) -> None:
+        call(node, "Cart/dora/add", {"name": "fig", "amount": 1})
+        route.continue_()
+
+    call(node, "Cart/dora/add", PEAR)
+    visit(page, node, "state?service=Cart&key=dora")
+    edit()
+    page.route("**/services/Cart/state", overtake)
+    confirm(page, "Save 1 change")
+    see(page, "Your change was dropped")
+    edit()
+    assert call(node, "Cart/dora/add", {"name": "plum", "amount": 1}) == 3
+    press(page, "Save 1 change")
+    see(page, "Nothing was saved")
+
+
+def test_sql_console(page: Page, node: NodeProcess) -> None:
+    """Goal: the examples run, a download is exact, and too large an answer names a filter."""
+    call(node, "Cart/emil/add", PEAR)
+    visit(page, node, "sql")
+    see(page, "sys_journal_events")
+    for example in page.locator("button.chip").all():
+        example.click()
+        see(page, "Download")
+    page.get_by_label("Query").fill("""select 9007199254740993 as n, '=a,"b"' as t""")
+    page.keyboard.press("Control+Enter")
+    with page.expect_download() as download:
+        press(page, "CSV")
+    assert download.value.path().read_text() == '"n","t"\n"9007199254740993","\'=a,""b"""\n'
+    page.get_by_label("Query").fill("select repeat(key, 3500000) as x from state limit 1")
+    press(page, "Run")
+    see(page, "Filter by service_name")
+
+
+def test_hostile_text_stays_text_at_both_sizes(page: Page, node: NodeProcess) -> None:
+    """Goal: markup in keys, failures and state is readable, and no view is wider than a screen."""
+    text = MARKUP + "x" * 90
+    key = quote(text, safe="")
+    call(node, f"Cart/{key}/add", {"name": text, "amount": 1})
+    views = {
+        f"invocations/{failing_checkout(node, text, text)}": "has failed",
+        "": text,
+        f"invocations?key={key}": "3 invocations",
+        f"state?service=Cart&key={key}": f'"{text}": 1',
+        f"services/{key}": f"named {text}",
+        "services/Cart": "Call add",
+        "services": "Deployments",
+        f"register?address={key}": "Options",
+        "cluster": "Nodeset",
+        f"sql?query={key}": "sys_inbox",
+    }
+    for view, expected in views.items():
+        visit(page, node, view)
+        see(page, expected)
+        assert page.locator("main img").count() == 0, view
+        for size in (PHONE, {"width": 1600, "height": 900}):
+            page.set_viewport_size(size)
+            assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], view
+
+
+def test_input_is_checked_against_its_schema(page: Page, node: NodeProcess) -> None:
+    """Goal: each kind of mistake is named with its place. How: a table, run in the browser."""
+    item = {"type": "object", "required": ["n"], "properties": {"n": {"minimum": 1}}}
+    items = {"items": {"$ref": "#/$defs/item"}, "$defs": {"item": item}}
+    optional = {"anyOf": [{"type": "integer"}, {"type": "null"}]}
+    rows = [
+        ([{"n": 1}], items, []),
+        ([{"n": 0}, {}], items, ["input[0].n must be at least 1.", "input[1].n is missing."]),
+        (None, optional, []),
+        (1.5, optional, ["input must be of type integer."]),
+        ("c", {"enum": ["a", "b"]}, ['input must be "a" or "b".']),
+        ({"a": 1}, {"additionalProperties": False}, ["input.a is not allowed."]),
+        (1, {"allOf": [{"$ref": "#"}]}, []),
+    ]
+    visit(page, node, "cluster")
+    check = "async (given) => (await import('./json_schema.js')).violations(...given)"
+    for value, schema, expected in rows:
+        assert page.evaluate(check, [value, schema]) == expected
+
+
+def test_the_page_outlives_its_node(page: Page, tmp_path: Path) -> None:
+    """Goal: the page says that its node is dead, and shows the same view at the other node."""
+    with cluster(tmp_path, 2) as [first, second]:
+        url = f"{second.admin}/ui/api/cluster"
+        eventually(lambda: first.admin.encode() in http(url, b"")[1], WITHIN_S, "a peer", [second])
+        visit(page, second, "cluster")
+        see(page, "Cluster healthy")
+        second.kill()
+        see(page, "node-2 does not answer")
+        expect(page).to_have_url(f"{first.admin}/ui/#/cluster")
+        see(page, "node-2 has been silent")
+        see(page, "2 partitions with too few log servers")

@@ -1,0 +1,103 @@
+"""The node's side of the page: files, guards, options and summaries."""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from contextlib import closing
+from http.client import HTTPConnection, HTTPMessage
+from pathlib import Path
+
+import pytest
+
+from restate_node.roles.admin.page import activity
+from restate_node.roles.admin.page.files import STATIC, security_policy
+from tests.page.shop import WITHIN_S, cluster
+from tests.process.node_processes import HOST, NodeProcess
+from tests.tidy.sources import ROOT
+
+JSON = {"content-type": "application/json", "accept": "application/json"}
+SEND = "/ui/api/send?service=Greeter&handler=greet"
+
+
+def ask(
+    node: NodeProcess, path: str, body: object = None, **headers: str
+) -> tuple[int, HTTPMessage, bytes]:
+    """GET, or POST with a body."""
+    method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+    with closing(HTTPConnection(HOST, node.admin_port, timeout=WITHIN_S)) as connection:
+        connection.request(method, path, text, JSON | headers)
+        answer = connection.getresponse()
+        return answer.status, answer.headers, answer.read()
+
+
+@pytest.mark.process
+def test_files(node: NodeProcess) -> None:
+    """Goal: only the page's files are served, with a policy; only browsers are redirected."""
+    status, headers, _ = ask(node, "/ui/")
+    assert (status, headers["content-security-policy"]) == (200, security_policy([]))
+    assert ask(node, "/ui/", **{"if-none-match": headers["etag"]})[0] == 304
+    assert ask(node, "/", accept="text/html")[1]["location"] == "ui/"
+    for path in ("/", "/ui/../files.py", "/ui/views", "/ui/%00", "/ui/icon.svg?cluster=other"):
+        assert ask(node, path)[0] == 404, path
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("path", ["/ui/api/cluster", "/ui/api/activity", SEND])
+def test_foreign_pages_are_refused(node: NodeProcess, path: str) -> None:
+    """Goal: another site can neither read nor call, also with its name pointed at the node."""
+    assert ask(node, path, "x", origin="http://other.test")[0] == 403
+    assert ask(node, path, "x", origin="http://other.test", host="other.test")[0] == 403
+
+
+@pytest.mark.process
+def test_handlers_get_no_headers_of_the_operator(node: NodeProcess) -> None:
+    """Goal: what a proxy adds for a login stays out of the call. How: read the journal."""
+    sent = json.loads(ask(node, SEND, "Ada", **{"x-login": "private"})[2])["invocationId"]
+    query = f"select entry_json from sys_journal where id = '{sent}' and index = 0"
+    entry = ask(node, "/query", {"query": query})[2]
+    assert b"content-type" in entry
+    assert b"x-login" not in entry
+
+
+@pytest.mark.process
+def test_options(tmp_path: Path) -> None:
+    """Goal: read-only stops browsers and no other client; a disabled page leaves the API."""
+    with cluster(tmp_path / "a", 1, "admin.web-ui-read-only = true") as [node]:
+        assert json.loads(ask(node, "/ui/api/cluster", {}, origin=node.admin)[2])["read_only"]
+        for path, status in {SEND: 403, "/deployments": 403, "/query": 400}.items():
+            assert ask(node, path, {}, origin=node.admin)[0] == status
+        assert ask(node, "/deployments", {})[0] == 422
+    with cluster(tmp_path / "b", 1, "admin.disable-web-ui = true") as [node]:
+        assert [ask(node, path)[0] for path in ("/ui/", "/version")] == [404, 200]
+
+
+def test_the_page_is_small_and_packaged() -> None:
+    """Goal: each file is package data, and all of them stay below 200 kB."""
+    data = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
+    patterns = data["package-data"]["restate_node.roles.admin.page"]
+    files = {path for path in STATIC.rglob("*") if path.is_file()}
+    assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
+    assert sum(path.stat().st_size for path in files) < 200_000
+
+
+def test_a_peer_cannot_change_the_policy() -> None:
+    """Goal: only well-formed origins get into the header."""
+    policy = security_policy(["http://a:9070/x; y", "http://b; script-src *"])
+    assert policy == security_policy([]).replace("img-src 'self'", "img-src 'self' http://a:9070")
+
+
+def test_summaries_show_their_bounds() -> None:
+    """Goal: rows that were cut give a shorter window and a lower bound, never a wrong figure."""
+    rows = [
+        {"service": "A", "result": "success" if n else "failure", "start_ms": 0, "end_ms": n}
+        for n in range(activity.COMPLETIONS_MAX)
+    ]
+    traffic = activity.traffic(rows, now_ms=1000)
+    assert traffic["window_ms"] == 1000
+    assert (traffic["all"]["p50_ms"], traffic["all"]["p99_ms"]) == (500, 990)
+    assert (sum(traffic["all"]["completed"]), traffic["all"]["failed"][:2]) == (1000, [1, 0])
+    assert activity.traffic(rows[:5], now_ms=1000)["window_ms"] == activity.WINDOW_MS_MIN
+    groups = activity.failure_groups([{"message": text} for text in "abb"])
+    assert groups[0] == {"message": "b", "count": 2, "at_least": False}
+    assert activity.failure_groups([{}] * activity.FAILURES_MAX)[0]["at_least"]
