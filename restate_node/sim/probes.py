@@ -30,7 +30,7 @@ from restate_node.protocol.raft.core import RaftCore
 from restate_node.protocol.raft.ready import Ready
 from restate_node.roles.worker import replay
 from restate_node.roles.worker.bootstrap import Bootstrap
-from restate_node.roles.worker.partition_store import PartitionStore, Prepared
+from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.history import (
@@ -60,7 +60,7 @@ COMMITS_PER_COMPARISON: Final = 100
 
 TakeReady = Callable[[RaftCore], Ready | None]
 Apply = Callable[[Partition, JournalCodec, Lsn, Envelope, Transaction], list[Effect]]
-Commit = Callable[[PartitionStore, Transaction, Prepared | None], None]
+Commit = Callable[[PartitionStore, Transaction], None]
 Flush = Callable[[PartitionStore], Awaitable[None]]
 Opened = Callable[[Bootstrap, PartitionStore], None]
 Trim = Callable[[Bifrost, LogId, Lsn], Awaitable[Lsn]]
@@ -212,13 +212,11 @@ def _watch_states(recorder: Recorder, inner: Commit) -> Commit:
     commits = count(1)
 
     @wraps(inner)
-    def commit(
-        store: PartitionStore, transaction: Transaction, prepared: Prepared | None = None
-    ) -> None:
+    def commit(store: PartitionStore, transaction: Transaction) -> None:
         before = hashes.get(store) or StateHash(store)
         after = copy(before)
         after.change(store, transaction.mutations())
-        inner(store, transaction, prepared)
+        inner(store, transaction)
         hashes[store] = after
         if next(commits) % COMMITS_PER_COMPARISON == 0:
             assert str(after) == state_hash(store), "the store has other rows than were written"

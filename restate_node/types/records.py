@@ -56,12 +56,6 @@ def pack(records: Sequence[bytes]) -> RecordBatch:
     return RecordBatch(len(records), b"".join(parts))
 
 
-def pack_parts(record: Sequence[bytes]) -> RecordBatch:
-    """A batch of one record, which is the concatenation of these parts."""
-    length = _LENGTH.pack(sum(map(len, record)))
-    return RecordBatch(1, b"".join((length, *record)))
-
-
 def join(batches: Sequence[RecordBatch]) -> RecordBatch:
     """One batch with the records of all batches, in order."""
     if len(batches) == 1:

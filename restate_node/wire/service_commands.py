@@ -12,7 +12,6 @@ rather than run without it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from restate_node.types.attempts import MalformedMessage
 from restate_node.types.invocations import Header, Outcome, Success
@@ -40,8 +39,6 @@ from restate_node.types.journal_commands import (
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_values import (
-    filled,
-    hollow,
     parse,
     read_failure,
     read_headers,
@@ -53,24 +50,12 @@ from restate_node.wire.service_values import (
 )
 
 _VALUE_OF_INPUT = tag_of(pb.InputCommandMessage.VALUE_FIELD_NUMBER)
-_VALUE_OF_OUTPUT = tag_of(pb.OutputCommandMessage.VALUE_FIELD_NUMBER)
-_VALUE_OF_SET_STATE = tag_of(pb.SetStateCommandMessage.VALUE_FIELD_NUMBER)
-_VALUES: Final[dict[int, bytes]] = {
-    MessageType.OUTPUT_COMMAND: _VALUE_OF_OUTPUT,
-    MessageType.SET_STATE_COMMAND: _VALUE_OF_SET_STATE,
-}
 
 
 def meaning(entry: Entry) -> Meaning:
     """What a command asks for; raises MalformedMessage."""
     read = _READERS.get(entry.kind)
     return _NOTHING if read is None else read(entry.payload)
-
-
-def outline(entry: Entry) -> Entry:
-    """The same command with an empty value instead of a large one: for what does not need it."""
-    tag = _VALUES.get(entry.kind)
-    return entry if tag is None else Entry(entry.kind, hollow(entry.payload, tag)[0])
 
 
 def completions(entry: Entry) -> tuple[int, ...]:
@@ -119,11 +104,10 @@ def command_name(entry: Entry) -> str:
 
 
 def _output(payload: bytes) -> Output:
-    rest, large = hollow(payload, _VALUE_OF_OUTPUT)
-    message = parse(pb.OutputCommandMessage, rest)
+    message = parse(pb.OutputCommandMessage, payload)
     match message.WhichOneof("result"):
         case "value":
-            return Output(Success(filled(message.value.content, large)))
+            return Output(Success(message.value.content))
         case "failure":
             return Output(read_failure(message.failure))
         case _:
@@ -131,9 +115,8 @@ def _output(payload: bytes) -> Output:
 
 
 def _set_state(payload: bytes) -> SetState:
-    rest, large = hollow(payload, _VALUE_OF_SET_STATE)
-    message = parse(pb.SetStateCommandMessage, rest)
-    return SetState(_state_name(message.key), filled(message.value.content, large))
+    message = parse(pb.SetStateCommandMessage, payload)
+    return SetState(_state_name(message.key), message.value.content)
 
 
 def _clear_state(payload: bytes) -> ClearState:

@@ -37,8 +37,6 @@ from restate_node.wire.service_frames import (
     encode_head,
 )
 from restate_node.wire.service_values import (
-    filled,
-    hollow,
     parse,
     read_failure,
     tag_of,
@@ -55,7 +53,6 @@ become.
 _STATE_ENTRY = tag_of(pb.StartMessage.STATE_MAP_FIELD_NUMBER)
 _STATE_KEY = tag_of(pb.StartMessage.StateEntry.KEY_FIELD_NUMBER)
 _STATE_VALUE = tag_of(pb.StartMessage.StateEntry.VALUE_FIELD_NUMBER)
-_RUN_VALUE = tag_of(pb.ProposeRunCompletionMessage.VALUE_FIELD_NUMBER)
 _RANDOM_SEED_SINCE = 6
 _IDEMPOTENCY_KEY_SINCE = 7
 _SCOPE_SINCE = 7
@@ -116,7 +113,7 @@ def check_command(entry: Entry) -> None:
     """Raises MalformedMessage if a server could not act on it. What is wrong is found here, before
     it is in a log, where every replica would stumble over it.
     """
-    service_commands.meaning(service_commands.outline(entry))
+    service_commands.meaning(entry)
 
 
 def completion_of(notification: Entry) -> int:
@@ -169,11 +166,10 @@ def read_awaiting_on(payload: bytes) -> AwaitPoint:
 
 def read_run_proposal(payload: bytes) -> tuple[int, Entry]:
     """The completion id of a run, and the notification to store as its result."""
-    rest, large = hollow(payload, _RUN_VALUE, inner=b"")
-    message = parse(pb.ProposeRunCompletionMessage, rest)
+    message = parse(pb.ProposeRunCompletionMessage, payload)
     match message.WhichOneof("result"):
         case "value":
-            outcome = Success(filled(message.value, large))
+            outcome = Success(message.value)
         case "failure":
             outcome = read_failure(message.failure)
         case _:

@@ -26,8 +26,6 @@ from restate_node.types.journal import (
 )
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_values import (
-    filled,
-    hollow,
     parse,
     read_failure,
     read_invocation,
@@ -73,7 +71,7 @@ def signal(signal: SignalIndex | SignalName, outcome: Outcome | None) -> Entry:
 
 def notification_id(entry: Entry) -> NotificationId:
     """What it notifies of; raises MalformedMessage."""
-    message, _ = _read(entry)
+    message = _read(entry)
     match message.WhichOneof("id"):
         case "completion_id":
             return CompletionId(message.completion_id)
@@ -87,10 +85,10 @@ def notification_id(entry: Entry) -> NotificationId:
 
 def outcome(entry: Entry) -> Outcome | None:
     """Its value or failure; None when it has neither: void, an invocation id, names of state."""
-    message, large = _read(entry)
+    message = _read(entry)
     match message.WhichOneof("result"):
         case "value":
-            return Success(filled(message.value.content, large))
+            return Success(message.value.content)
         case "failure":
             return read_failure(message.failure)
         case _:
@@ -99,15 +97,13 @@ def outcome(entry: Entry) -> Outcome | None:
 
 def invocation_id(entry: Entry) -> bytes | None:
     """The id that the completion of a call brings; None for other notifications."""
-    message, _ = _read(entry)
+    message = _read(entry)
     return read_invocation(message.invocation_id) if message.HasField("invocation_id") else None
 
 
-def _read(entry: Entry) -> tuple[pb.NotificationTemplate, memoryview | None]:
-    """The message, and its value if that is large."""
+def _read(entry: Entry) -> pb.NotificationTemplate:
     assert is_notification(entry.kind), f"type {entry.kind:#06x} is no notification"
-    rest, large = hollow(entry.payload, _VALUE)
-    return parse(pb.NotificationTemplate, rest), large
+    return parse(pb.NotificationTemplate, entry.payload)
 
 
 def _with_outcome(

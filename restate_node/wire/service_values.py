@@ -19,9 +19,6 @@ _M = TypeVar("_M", bound=Message)
 _VARINT, _LENGTH_DELIMITED = 0, 2
 VALUE = b"\n"
 """The tag of the only field of Value."""
-_LARGE_BYTES = 64 * 1024
-_FIELDS_MAX = 16
-"""Messages with large values have few fields. Others are not searched."""
 _VARINT_BYTES_MAX = 10
 _DIGITS = tuple(bytes((number,)) for number in range(256))
 
@@ -44,46 +41,6 @@ def with_value(message: Message, tag: bytes, content: bytes) -> bytes:
     head = VALUE + varint(len(content)) if content else b""
     size = varint(len(head) + len(content))
     return b"".join((message.SerializeToString(), tag, size, head, content))
-
-
-def hollow(payload: bytes, tag: bytes, inner: bytes = VALUE) -> tuple[bytes, memoryview | None]:
-    """The message with nothing in a large field, and a view of what the field holds: protobuf would
-    copy it twice. None: there is none, or in an unusual form, and the message comes as it is.
-
-    The field is of type Value, or of type bytes if `inner` is empty.
-    """
-    place = _large_field(payload, tag, inner) if len(payload) > _LARGE_BYTES else None
-    if place is None:
-        return payload, None
-    start, content, end = place
-    rest = b"".join((payload[:start], tag, b"\x00", payload[end:]))
-    return rest, memoryview(payload)[content:end]
-
-
-def _large_field(payload: bytes, tag: bytes, inner: bytes) -> tuple[int, int, int] | None:
-    """Where the field begins, where its content does, and where both end."""
-    found: tuple[int, int, int] | None = None
-    position = 0
-    for _ in range(_FIELDS_MAX):
-        start = position
-        key, position = _read_varint(payload, start)
-        size, position = _read_varint(payload, position)
-        end = position if key & 7 == _VARINT else position + size
-        if payload.startswith(tag, start):
-            head = tag + varint(size)
-            if inner:
-                size, position = _read_varint(payload, position + len(inner))
-                head += inner + varint(size)
-            is_usual = payload.startswith(head, start) and position + size == end
-            if found is not None or not is_usual or size <= _LARGE_BYTES:
-                return None
-            found = start, position, end
-        elif key & 7 not in (_VARINT, _LENGTH_DELIMITED):
-            return None
-        position = end
-        if position >= len(payload):
-            return found if position == len(payload) else None
-    return None
 
 
 class SizedField(NamedTuple):
@@ -122,11 +79,6 @@ def whole_fields(beginning: bytes) -> bytes:
             break
         position = end
     return beginning[:position]
-
-
-def filled(content: bytes, large: memoryview | None) -> bytes:
-    """What a field of a message held before `hollow`."""
-    return content if large is None else bytes(large)
 
 
 def _read_varint(payload: bytes, position: int) -> tuple[int, int]:

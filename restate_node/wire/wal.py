@@ -5,8 +5,7 @@
 The first byte is the lowest format (`types.data_format`) that knows the record. So a cluster whose
 members know a newer format can still go back to an older release while nothing has needed it.
 
-A record is encoded once, by its writer, and decoded once by each replica. The writer gets it in
-parts: a large value is one of them, and is copied only when the writer makes the batch.
+A record is encoded once, by its writer, and decoded once by each replica.
 
 A record that cannot be decoded is a value, not an exception: the reader must stop there and say
 why. The reason tells damage from a newer release.
@@ -14,11 +13,9 @@ why. The reason tells damage from a newer release.
 
 from __future__ import annotations
 
-import struct
 from typing import Any, Final, get_args
 
 import msgspec
-from msgspec.structs import replace
 
 from restate_node.types.data_format import Format, objection
 from restate_node.types.decoding import is_newer
@@ -69,38 +66,17 @@ _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
 _FIRST: Final = bytes((Format.FIRST,))
 _SECOND: Final = bytes((Format.SECOND,))
-_HOLE: Final = msgspec.Raw(b"\xc1" * 16)
-"""Stands for a value while the rest is encoded. No text or number of a record contains these bytes,
-and ids are hashes or random.
-"""
-_BYTES_HEAD: Final = struct.Struct(">BI")
-_BYTES_TAG: Final = 0xC6
-"""Of msgpack, for bytes whose length needs 32 bits."""
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Envelope)
 
 
-def encode_record(envelope: Envelope, known: int = Format.FIRST) -> tuple[bytes, ...]:
-    """The parts of the record to append; all members of the cluster know the format `known`."""
+def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
+    """The record to append. All members of the cluster know the format `known`."""
     assert 0 <= envelope.partition_key <= _KEY_MAX, "a partition key has 64 bits"
-    command = envelope.command
-    written = _SECOND if _is_new(command) else _FIRST
-    if isinstance(command, Invoke):
-        value = command.invocation.argument
-        if len(value) > LARGE_BYTES:
-            hollow = Invoke(replace(command.invocation, argument=_HOLE))
-            return (written, *_around(value, replace(envelope, command=hollow)))
-    elif isinstance(command, AttemptProgress):
-        entries = command.entries
-        if len(entries) == 1 and len(value := entries[0].payload) > LARGE_BYTES:
-            written = _SECOND if known >= Format.SECOND else written
-            hollow = replace(command, entries=(replace(entries[0], payload=_HOLE),))
-            return (written, *_around(value, replace(envelope, command=hollow)))
-    payload = _encoder.encode(envelope)
-    is_large_report = isinstance(command, AttemptProgress) and len(payload) > LARGE_BYTES
-    if is_large_report and known >= Format.SECOND:
-        written = _SECOND
-    return written, payload
+    command, payload = envelope.command, _encoder.encode(envelope)
+    is_large_report = len(payload) > LARGE_BYTES and isinstance(command, AttemptProgress)
+    is_second = _is_new(command) or (is_large_report and known >= Format.SECOND)
+    return (_SECOND if is_second else _FIRST) + payload
 
 
 def _is_new(command: Command) -> bool:
@@ -111,13 +87,6 @@ def _is_new(command: Command) -> bool:
         backs_off = isinstance(command.end, BackingOff)
         return backs_off or any(entry.is_scoped for entry in command.entries)
     return isinstance(command, _NEW_COMMANDS)
-
-
-def _around(value: bytes, hollow: Envelope) -> tuple[bytes, ...]:
-    """The msgpack of an envelope, in which a large value is a part of its own."""
-    before, hole, behind = _encoder.encode(hollow).partition(bytes(_HOLE))
-    assert hole, "the place of the value was encoded"
-    return before, _BYTES_HEAD.pack(_BYTES_TAG, len(value)), value, behind
 
 
 def format_of_record(record: bytes | memoryview) -> int:

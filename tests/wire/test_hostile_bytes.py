@@ -29,7 +29,7 @@ OUTBOX = write_message(1, OutboxMessage(5, TruncateOutbox(7), 9))
 INBOX = write_inbox(StateOwner(5, "Cart", "ada"), 1, INVOCATION)
 SAMPLES = [
     b"",
-    b"".join(encode_record(Envelope(None, 5, TruncateOutbox(7), 9))),
+    encode_record(Envelope(None, 5, TruncateOutbox(7), 9)),
     OUTBOX.value or b"",
     INBOX.key,
     ENTRY + INVOCATION + bytes(4),

@@ -47,7 +47,6 @@ from restate_node.wire import service_commands
 from restate_node.wire.awakeable_ids import awakeable_id
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
-LARGE = b"x" * 100_000
 OTHER = raw_id(1, 2)
 FAILURE = Failure(500, "no", (("k", "v"),))
 FAILED = pb.Failure(code=500, message="no", metadata=[pb.FailureMetadata(key="k", value="v")])
@@ -323,27 +322,6 @@ def test_input_round_trips() -> None:
     headers = (Header("a", "1"), Header("a", "2"))
     assert codec.argument(codec.input(b"x", headers)) == (b"x", headers)
     assert codec.argument(codec.input(b"", ())) == (b"", ())
-
-
-@pytest.mark.parametrize(
-    ("kind", "message"),
-    [
-        (MessageType.OUTPUT_COMMAND, pb.OutputCommandMessage(value=pb.Value(content=LARGE))),
-        (
-            MessageType.SET_STATE_COMMAND,
-            pb.SetStateCommandMessage(key=b"name", value=pb.Value(content=LARGE)),
-        ),
-    ],
-)
-def test_an_outline_has_no_large_value(kind: MessageType, message: Message) -> None:
-    """Goal: a check of a command copies no megabytes. Method: the outline is small, and means the
-    same with an empty value.
-    """
-    outline = service_commands.outline(Entry(kind, message.SerializeToString()))
-    assert len(outline.payload) < 100
-    message.ClearField("value")
-    message.value.SetInParent()
-    assert codec.meaning(outline) == codec.meaning(Entry(kind, message.SerializeToString()))
 
 
 def test_headers_are_read_from_the_beginning_of_an_input() -> None:

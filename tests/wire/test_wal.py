@@ -15,9 +15,8 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
-from restate_node.types.invocations import Invocation, RawInvocationId
+from restate_node.types.invocations import RawInvocationId
 from restate_node.types.partitions import KeyRange
-from restate_node.types.targets import Target, TargetKind
 from restate_node.types.wal import (
     AnnouncedReplicas,
     AnnounceLeader,
@@ -26,7 +25,6 @@ from restate_node.types.wal import (
     Dedup,
     Envelope,
     IngressProducer,
-    Invoke,
     PartitionProducer,
     PatchState,
     PatchStateInTurn,
@@ -52,7 +50,6 @@ ANNOUNCEMENT = AnnounceLeader(
     None,
 )
 PATCH = PatchState("Box", "k", {"a": b"1", "b": b""}, "v")
-LARGE = b"\xc1" * (LARGE_BYTES + 1)
 LARGE_REPORT = AttemptProgress(
     RawInvocationId(bytes(24)), 1, (ProposedEntry(0x0401, bytes(LARGE_BYTES)),)
 )
@@ -73,7 +70,7 @@ LONGER = msgspec.msgpack.encode([None, 7, ["patch-state", "s", "k", {}, None, "n
 def test_round_trip(dedup: Dedup | None, command: Command) -> None:
     """Goal: nothing is lost on the way. Method: every writer with every command."""
     envelope = Envelope(dedup, KEY_MAX, command)
-    assert decode_record(memoryview(b"".join(encode_record(envelope)))) == envelope
+    assert decode_record(memoryview(encode_record(envelope))) == envelope
 
 
 @pytest.mark.parametrize(
@@ -95,7 +92,7 @@ def test_round_trip(dedup: Dedup | None, command: Command) -> None:
         (b"\x01" + msgspec.msgpack.encode([["self", 1, -4], 1, PATCH]), "dedup"),
         (b"\x01\xc1", "damaged"),
         (b"\x01" + b"\x91" * 100_000, "damaged"),
-        (b"".join(encode_record(Envelope(None, 1, PATCH)))[:-2], "damaged"),
+        (encode_record(Envelope(None, 1, PATCH))[:-2], "damaged"),
     ],
 )
 def test_unreadable_records_say_why(record: bytes, reason: str) -> None:
@@ -128,26 +125,9 @@ def test_a_record_has_the_lowest_format_that_knows_it(
     """Goal: a cluster can go back while nothing needed the new format, and an old node reads what
     it must. Method: a table.
     """
-    record = b"".join(encode_record(Envelope(None, 7, command), known))
+    record = encode_record(Envelope(None, 7, command), known)
     assert format_of_record(record) == expected
     assert decode_record(record) == Envelope(None, 7, command)
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        Invoke(Invocation(RawInvocationId(bytes(24)), Target(TargetKind.SERVICE, "s", "h"), LARGE)),
-        AttemptProgress(RawInvocationId(bytes(24)), 1, (ProposedEntry(0x0401, LARGE),)),
-    ],
-)
-def test_large_values_are_parts(command: Command) -> None:
-    """Goal: no copy of a large value before its batch, and the same bytes as with one. Method:
-    compare with msgpack; the value looks like the mark of its own place.
-    """
-    envelope = Envelope(None, 7, command)
-    record = encode_record(envelope)
-    assert any(part is LARGE for part in record)
-    assert b"".join(record)[1:] == msgspec.msgpack.encode(envelope)
 
 
 @given(some.binary(max_size=200))
@@ -161,6 +141,6 @@ def test_noise_never_raises(noise: bytes) -> None:
 def test_a_damaged_record_never_raises(data: some.DataObject) -> None:
     """Goal: a flipped byte is survived. Method: change one byte of a good record."""
     envelope = Envelope(SelfProposal(LeaderEpoch(1), 2), 3, ANNOUNCEMENT)
-    record = bytearray(b"".join(encode_record(envelope)))
+    record = bytearray(encode_record(envelope))
     record[data.draw(some.integers(0, len(record) - 1))] = data.draw(some.integers(0, 255))
     assert isinstance(decode_record(bytes(record)), Envelope | Unreadable)

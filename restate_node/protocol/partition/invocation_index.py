@@ -140,10 +140,6 @@ class InvocationIndex:
             change.mutations.append(Mutation(_COVER, _COVERED.pack(VERSION, applied)))
         return change
 
-    def is_next(self, change: Change) -> bool:
-        """It may still be written: the index was not built further since."""
-        return change.built == self._built
-
     def written(self, change: Change) -> None:
         """The change is in the store."""
         self._stored |= change.groups

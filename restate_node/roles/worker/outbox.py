@@ -28,7 +28,7 @@ from restate_node.types.ids import LogId
 from restate_node.types.large_values import LargeValue, Piece
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition, PartitionTable
-from restate_node.types.records import pack_parts
+from restate_node.types.records import pack
 from restate_node.types.wal import Envelope, KeepPiece, PartitionProducer, TruncateOutbox
 
 logger = structlog.get_logger(__name__)
@@ -89,7 +89,7 @@ class Outbox:
             return
         for number, message in messages_from(self._store, self._next, room):
             appender = await self._appender(group, message.partition_key)
-            batch = pack_parts(self._term.encode(self._envelope(number, message)))
+            batch = pack([self._term.encode(self._envelope(number, message))])
             if (value := large_value_in(self._store, batch.body)) is not None:
                 await self._send_pieces(appender, number, message, value)
             await _room(appender)
@@ -109,7 +109,7 @@ class Outbox:
             envelope = Envelope(None, message.partition_key, command, message.at_ms)
             async with self._window.place():
                 await _room(appender)
-                await appender.append(pack_parts(self._term.encode(envelope)))
+                await appender.append(pack([self._term.encode(envelope)]))
 
     def _envelope(self, number: int, message: OutboxMessage) -> Envelope:
         producer = PartitionProducer(self._partition.id, number)

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final
 
 from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.invocation_index import Change, InvocationIndex
+from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import INVOCATION
 from restate_node.protocol.partition.large_results import (
     INLINE_BYTES_MAX,
@@ -40,7 +40,6 @@ WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
 STORE_OPTIONS: Final = StoreOptions(
     (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES
 )
-LARGE_BYTES: Final = 64 * 1024
 MACHINE_ROWS_MAX: Final = 1000
 """There are fewer than ten."""
 
@@ -79,21 +78,6 @@ class Summaries:
     def scan_back(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
         """For the index, whose rows are empty."""
         return self._store.scan(FAMILY, start, end, rows_max=rows_max, reverse=True)
-
-
-class Prepared(NamedTuple):
-    """A transaction that is ready to be written."""
-
-    batch: WriteBatch
-    mutations: list[Mutation]
-    change: Change
-    large: list[tuple[bytes, bytes]]
-    """Rows that are not in the batch yet."""
-
-    def add_large(self) -> None:
-        """Copy the next large row into the batch."""
-        key, value = self.large.pop()
-        self.batch.put(FAMILY, key, value)
 
 
 class PartitionStore:
@@ -172,8 +156,10 @@ class PartitionStore:
         """A transaction over the present rows; one at a time."""
         return Transaction(self)
 
-    def prepare(self, transaction: Transaction) -> Prepared:
-        """Do the part of `commit` that changes nothing."""
+    def commit(self, transaction: Transaction) -> None:
+        """Make it visible at once and whole. Raises StoreBusy (nothing was written; try again) and
+        other StoreErrors (unknown; open the store anew).
+        """
         applied = tables.read_applied(transaction, self._partition)
         assert applied > self._applied, f"applied LSN would move from {self._applied} to {applied}"
         mutations = transaction.mutations()
@@ -183,20 +169,11 @@ class PartitionStore:
         change = self.index.change(heads, self.summaries.get, applied)
         rows = (dict(mutations) | beside).items() if beside else mutations
         batch = self._store.batch()
-        return Prepared(batch, mutations, change, _fill(batch, chain(change.mutations, rows)))
-
-    def commit(self, transaction: Transaction, prepared: Prepared | None = None) -> None:
-        """Make it visible at once and whole. Raises StoreBusy (nothing was written; try again,
-        without `prepared`) and other StoreErrors (unknown; open the store anew).
-        """
-        if prepared is None or not self.index.is_next(prepared.change):
-            prepared = self.prepare(transaction)
-        while prepared.large:
-            prepared.add_large()
-        self._store.write(prepared.batch)
-        self._recent.note(prepared.mutations)
-        self.index.written(prepared.change)
-        self._applied = tables.read_applied(transaction, self._partition)
+        _fill(batch, chain(change.mutations, rows))
+        self._store.write(batch)
+        self._recent.note(mutations)
+        self.index.written(change)
+        self._applied = applied
         self._unflushed_bytes += transaction.size_bytes
 
     def _beside(self, invocations: Iterable[Mutation]) -> dict[bytes, bytes | None]:
@@ -219,8 +196,7 @@ class PartitionStore:
         if not self.index.has_begun:
             batch.delete_range(FAMILY, tables.INDEX, tables.successor(tables.INDEX))
         change = self.index.build(self.summaries, rows_max, self._applied)
-        large = _fill(batch, change.mutations)
-        assert not large, "rows of the index are small"
+        _fill(batch, change.mutations)
         self._store.write(batch)
         self.index.written(change)
         self._index_is_unflushed = True
@@ -255,18 +231,9 @@ def _heads(invocations: Iterable[Mutation], beside: Mapping[bytes, bytes | None]
     return [Mutation(key, row and without_result(key, row)) for key, row in heads]
 
 
-def _fill(
-    batch: WriteBatch, mutations: Iterable[tuple[bytes, bytes | None]]
-) -> list[tuple[bytes, bytes]]:
-    """Add all but large rows, and return these. They come last: a batch that grows behind a large
-    row doubles its size, and copies the row.
-    """
-    large: list[tuple[bytes, bytes]] = []
+def _fill(batch: WriteBatch, mutations: Iterable[tuple[bytes, bytes | None]]) -> None:
     for key, value in mutations:
         if value is None:
             batch.delete(FAMILY, key)
-        elif len(value) > LARGE_BYTES:
-            large.append((key, value))
         else:
             batch.put(FAMILY, key, value)
-    return large

@@ -43,8 +43,6 @@ logger = structlog.get_logger(__name__)
 READ_BYTES_MAX: Final = 1024 * 1024
 SLICE_S_MAX: Final = 0.005
 """No record is added to a slice that has taken this long; to write it takes as long again."""
-LARGE_BYTES: Final = 1024 * 1024
-"""Above it, the loop gets turns between the steps of a transaction."""
 FLUSH_INTERVAL_S: Final = 15.0
 FLUSH_BYTES: Final = 16 * 1024 * 1024
 BUSY_PAUSE_S: Final = 0.05
@@ -117,7 +115,6 @@ class Replay:
                 transaction = self._store.begin()
                 count, effects = self._apply_some(part[applied:], transaction)
                 await self._commit(transaction)
-                del transaction  # effects may read what is large in it from the store
                 self._on_effects(effects)  # also none: the leader waits for its fired timers
                 await asyncio.sleep(0)
                 applied += count
@@ -161,20 +158,11 @@ class Replay:
 
     async def _commit(self, transaction: Transaction) -> None:
         """Cancellation while the store is busy drops the transaction: the log has its records."""
-        prepared = None
-        if transaction.size_bytes > LARGE_BYTES:
-            await asyncio.sleep(0)
-            prepared = self._store.prepare(transaction)
-            await asyncio.sleep(0)
-            while prepared.large:
-                prepared.add_large()
-                await asyncio.sleep(0)
         while True:
             try:
-                self._store.commit(transaction, prepared)
+                self._store.commit(transaction)
                 break
             except StoreBusy:
-                prepared = None
                 await asyncio.sleep(BUSY_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
         self.applied_at_ms = self._context.clock.unix_ms()
         if self._store.unflushed_bytes >= FLUSH_BYTES:

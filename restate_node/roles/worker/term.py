@@ -20,7 +20,7 @@ from restate_node.runtime.ports import Clock
 from restate_node.types import wal
 from restate_node.types.ids import LeaderEpoch
 from restate_node.types.offsets import Lsn
-from restate_node.types.records import pack_parts
+from restate_node.types.records import pack
 from restate_node.wire.wal import encode_record
 
 OnCommitted = Callable[[Lsn | AppendFailed], None]
@@ -78,16 +78,16 @@ class Term:
         self._submit(number, key, command, on_committed)
         self._client_sequence += 1
 
-    def encode(self, envelope: wal.Envelope) -> tuple[bytes, ...]:
-        """The parts of the record, in a form that all members of the cluster understand."""
+    def encode(self, envelope: wal.Envelope) -> bytes:
+        """The record, in a form that all members of the cluster understand."""
         return encode_record(envelope, self._limit.cluster_format())
 
     def _submit(
         self, number: wal.Dedup, key: int, command: wal.Command, on_committed: OnCommitted
     ) -> None:
         record = self.encode(wal.Envelope(number, key, command, self._clock.unix_ms()))
-        self._limit.check(sum([len(part) for part in record]))
-        self.appender.submit(pack_parts(record), on_committed)
+        self._limit.check(len(record))
+        self.appender.submit(pack([record]), on_committed)
 
     def _own_committed(self, result: Lsn | AppendFailed) -> None:
         if isinstance(result, AppendFailed):

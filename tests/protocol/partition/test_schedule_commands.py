@@ -120,5 +120,5 @@ def test_records_have_format_2() -> None:
     replica = Replica().change(CREATE)
     replica.write(0, replica.step())
     for envelope in replica.log:
-        record = b"".join(encode_record(envelope, Format.SECOND))
+        record = encode_record(envelope, Format.SECOND)
         assert (record[0], decode_record(record)) == (Format.SECOND, envelope)

@@ -14,7 +14,6 @@ from restate_node.protocol.partition.tables import (
     write_applied,
 )
 from restate_node.roles.worker.partition_store import (
-    LARGE_BYTES,
     PartitionStore,
     store_path,
 )
@@ -73,27 +72,6 @@ def test_rows_of_the_state_machine_stay_in_memory() -> None:
     recent.note([Mutation(MACHINE + b"b", None)])
     assert recent.get(MACHINE + b"a") == b"1"
     assert recent.get(MACHINE + b"b") == ABSENT
-
-
-def test_large_rows_are_written_last() -> None:
-    """Goal: no batch grows behind a large row, and none is lost. Method: write some with and
-    without a prepared batch, and read them.
-    """
-
-    async def main(host: Host) -> None:
-        store = await host.open()
-        large = b"x" * (LARGE_BYTES + 1)
-        for lsn in (1, 2):
-            transaction = store.begin()
-            rows = {b"a%d" % lsn: large, b"b%d" % lsn: b"small", b"c%d" % lsn: large}
-            transaction.put([write_applied(P, Lsn(lsn)), *map(Mutation, rows, rows.values())])
-            prepared = store.prepare(transaction)
-            assert {key for key, _ in prepared.large} == {b"a%d" % lsn, b"c%d" % lsn}
-            prepared.add_large()
-            store.commit(transaction, prepared if lsn == 1 else None)
-            assert {key: store.get(key) for key in rows} == rows
-
-    run(main)
 
 
 def test_a_crash_goes_back_to_the_last_flush() -> None:

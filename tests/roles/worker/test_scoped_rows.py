@@ -123,4 +123,4 @@ def test_only_scoped_records_have_the_new_format(scope: str | None, written: For
         wal.Invoke(Invocation(invocation, target, bytes(LARGE_BYTES + 1))),
         wal.AttemptProgress(invocation, 1, (entry,)),
     ):
-        assert encode_record(wal.Envelope(None, 1, command), Format.SECOND)[0][0] == written
+        assert encode_record(wal.Envelope(None, 1, command), Format.SECOND)[0] == written

@@ -23,7 +23,7 @@ from restate_node.wire.wal import encode_record
 
 def record(key: str, value: int) -> bytes:
     patch = PatchState("Box", key, {"value": b"%d" % value})
-    return b"".join(encode_record(Envelope(None, 1, patch)))
+    return encode_record(Envelope(None, 1, patch))
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -162,7 +162,7 @@ def test_a_store_of_a_newer_format_stops_the_node() -> None:
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
         patch = PatchStateInTurn("Box", "k", {"value": b"1"})
-        world.log.append(pack([record("k", 0), b"".join(encode_record(Envelope(None, 1, patch)))]))
+        world.log.append(pack([record("k", 0), encode_record(Envelope(None, 1, patch))]))
         await world.order(None)
         await world.caught_up(one)
         assert one.hash() == world.expected_hash()
