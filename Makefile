@@ -75,6 +75,7 @@ protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 config: $(VENV)/installed ## write the example files and the generated pages of the manual again
 	$(BIN)/python -m restate_node.node.config.files
 	$(BIN)/python docs/generate.py
+	$(BIN)/python docs/dashboard.py
 
 screenshots: $(VENV)/installed-dev ## take the pictures of docs/page.md again; needs Chromium
 	$(BIN)/python -m tests.page.screenshots $(ARGS)

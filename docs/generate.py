@@ -1,6 +1,7 @@
 """Writes the pages of the manual that repeat what the code says: `python docs/generate.py`.
 
     types/options.py ─▶ options.md       every option
+    types/metrics.py ─▶ metrics.md       every metric
     restatectl       ─▶ restatectl.md    every command
     sim/checkers     ─▶ simulation.md    the table of invariants, between two marks
 
@@ -20,8 +21,10 @@ from typer.main import get_command
 
 from restate_node.ctl.app import build_app
 from restate_node.node.config.values import render
+from restate_node.runtime.meters import NAMES_MAX, OTHER
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker
+from restate_node.types.metrics import TOPICS
 from restate_node.types.options import NodeOptions
 from restate_node.types.settings import Setting, walk
 
@@ -41,6 +44,20 @@ COMMANDS_HEAD: Final = f"""# restatectl
 `restatectl` looks at a cluster and changes it. [Operations](operations.md#restatectl) has the
 frequent commands, and says how it finds the nodes. You may shorten commands while they stay
 unique."""
+METRICS_HEAD: Final = f"""# Metrics
+
+{GENERATED}
+
+[Monitoring](monitoring.md) has the dashboard and the alert rules.
+
+- Each series has the labels `cluster_name` and `node_name`. Most begin with their first event.
+- Only leaders count invocations and attempts, so the sum over all nodes is that of the cluster.
+- A summary has `_count` and `_sum` since the start of the node. Its quantiles 0.5, 0.9, 0.99 and
+  1.0 cover the last 60 to 75 s, are at most 5 % too high, and are 0 without events. The summaries
+  of RocksDB have no quantiles.
+- A node has labels for its first {NAMES_MAX} services and {NAMES_MAX} handlers. Further ones count
+  as `{OTHER}`.
+- `db="db"` is the sum of all partition stores of a node."""
 INVARIANTS: Final = re.compile(r"(?<=<!-- invariants -->\n).*(?=<!-- end of invariants -->)", re.S)
 
 
@@ -49,6 +66,7 @@ def pages() -> dict[str, str]:
     simulation = (DOCS / "simulation.md").read_text(encoding="utf-8")
     return {
         "options.md": "\n".join(_options()) + "\n",
+        "metrics.md": "\n".join(_metrics()) + "\n",
         "restatectl.md": "\n".join(_commands()) + "\n",
         "simulation.md": INVARIANTS.sub(lambda _: "\n".join(_invariants()) + "\n", simulation),
     }
@@ -79,6 +97,15 @@ def _meaning(about: Setting) -> str:
     if about.choices is None:
         return about.documentation
     return f"{about.documentation} Values: " + ", ".join(f"`{c.value}`" for c in about.choices)
+
+
+def _metrics() -> Iterator[str]:
+    yield METRICS_HEAD
+    for topic in TOPICS:
+        yield f"\n## {topic.title}\n\n| name | type | labels | meaning |\n|---|---|---|---|"
+        for metric in topic.metrics:
+            labels = ", ".join(f"`{label}`" for label in metric.labels)
+            yield _row(f"`{metric.name}`", metric.kind.value, labels, metric.meaning)
 
 
 def _commands() -> Iterator[str]:

@@ -14,7 +14,8 @@ from restate_node.types.metric import Topic
 _INVOCATIONS: Final = Topic("Invocations")
 INVOCATION_DURATION: Final = _INVOCATIONS.summary(
     "restate_invocation_duration_seconds",
-    "Time from the creation of an invocation, or the end of its delay, to its result.",
+    "Latency of invocations. It is the time from the creation of an invocation, or the end of its "
+    "delay, to its result.",
     "rpc_service",
     "rpc_method",
 )
@@ -26,7 +27,8 @@ INVOCATIONS_FAILED: Final = _INVOCATIONS.counter(
 )
 QUEUE_LENGTH: Final = _INVOCATIONS.gauge(
     "restate_invocation_queue_length",
-    "Invocations that are due, and wait for their turn.",
+    "Invocations that wait for their turn. They wait for a key, a slot or a limit; in a scope also "
+    "for a late retry.",
     "rpc_service",
 )
 QUEUE_AGE: Final = _INVOCATIONS.gauge(
@@ -97,7 +99,8 @@ CONNECTIONS_FAILED: Final = _POOL.counter(
 )
 CONNECTION_UTILIZATION: Final = _POOL.summary(
     "restate_connection_pool_connection_utilization",
-    "Used share of the streams of a connection. The node looks once a second.",
+    "Used share of the streams of a connection. The node looks once a second. A connection that "
+    "takes no more requests counts as full.",
 )
 STREAMS_OPENED: Final = _POOL.counter(
     "restate_connection_pool_stream_opened_total", "Requests that began."
@@ -181,7 +184,7 @@ APPLY_DURATION: Final = _PARTITIONS.summary(
 )
 OUTBOX_MESSAGES: Final = _PARTITIONS.counter(
     "restate_partition_shuffle_message_total",
-    "Messages that a partition sent from its outbox.",
+    "Messages that a partition put into its outbox.",
     "partition",
 )
 SNAPSHOT_AGE: Final = _PARTITIONS.gauge(

@@ -13,7 +13,7 @@ from tests.tidy.sources import of_package
 NAMED = re.compile(r"\((?:invariant )?([A-Z][0-9]{1,2})\)")
 
 
-@pytest.mark.parametrize("name", ["options.md", "restatectl.md", "simulation.md"])
+@pytest.mark.parametrize("name", ["metrics.md", "options.md", "restatectl.md", "simulation.md"])
 def test_pages_are_current(name: str) -> None:
     """Goal: the manual says what the code does. How: make the page again and compare."""
     text = (DOCS / name).read_text(encoding="utf-8")

@@ -118,10 +118,10 @@ def _quantiles(metric: Metric, values: Sequence[float]) -> Readings:
         yield (metric, str(quantile)), ordered[math.ceil(quantile * len(ordered)) - 1]
 
 
-def _groups(store: PartitionStore, stage: Stage) -> Mapping[str, list[Group]]:
+def _groups(store: PartitionStore, *stages: Stage) -> Mapping[str, list[Group]]:
     by_service = defaultdict[str, list[Group]](list)
     for traits, group in store.index.stored_groups.items():
-        if traits.stage is stage and group.size:
+        if traits.stage in stages and group.size:
             by_service[traits.service].append(group)
     return by_service
 
@@ -130,7 +130,7 @@ def _inboxed(store: PartitionStore) -> Iterator[tuple[str, int, int]]:
     """For each service, how many invocations wait in the tables, and since when."""
     by_last_change = Order(newest_first=False, by_creation=False)
     with suppress(StoreError):  # the processor reports it
-        for service, groups in _groups(store, Stage.INBOXED).items():
+        for service, groups in _groups(store, Stage.INBOXED, Stage.READY).items():
             if first := next(members(store.summaries, groups, by_last_change), None):
                 yield service, sum(group.size for group in groups), first.at_ms
 

@@ -28,6 +28,7 @@ from restate_node.roles.worker.snapshot_repository import (
     SnapshotRepository,
 )
 from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
@@ -35,6 +36,7 @@ from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.objects import SimBucket
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
 from restate_node.sim.state_hash import state_hash
 from restate_node.types import records
@@ -289,6 +291,7 @@ class Worker:
         self.host = f"node-{number}"
         self.id = PlainNodeId(number)
         self.generation = 0
+        self.meters = Meters()
         self.events: list[str] = []
         loop = world.loop
         self.medium = SimMedium(self.host, loop.streams.stream(self.host), None, loop.trace)
@@ -350,6 +353,8 @@ class Worker:
             journal_codec,
             service_control,
             MemoryBudget(1024 * 1024),
+            meters=self.meters,
+            tracer=world.tracer,
         )
 
     def _repository(self) -> SnapshotRepository | None:
@@ -432,6 +437,7 @@ class World:
         self.services = SimServices(loop, loop.streams.stream("services"), tracer=loop.trace)
         self.schema = Watch(Schema(Version(0)))
         self.defaults = HandlerDefaults()
+        self.tracer: Tracer | None = None
         self.cluster_format = int(HIGHEST_FORMAT)
         """What all members of the cluster understand."""
         self.record_bytes_max = RECORD_BYTES_MAX

@@ -173,6 +173,7 @@ class RealServiceTransport:
         self._meters = meters or Meters()
         self._waits = self._meters.summaries[metrics.STREAM_WAIT]
         self._durations = self._meters.summaries[metrics.STREAM_DURATION]
+        self._utilization = self._meters.summaries[metrics.CONNECTION_UTILIZATION]
         self._meters.samplers.append(self._sample)
         self._meters.readers.append(self._read)
 
@@ -217,10 +218,9 @@ class RealServiceTransport:
         return () if pool is None else pool.connections
 
     def _sample(self) -> None:
-        utilization = self._meters.summaries[metrics.CONNECTION_UTILIZATION]
         for pool in self._pools.values():
             for connection in pool.connections:
-                utilization.observe(1 - connection.room / max(1, connection.capacity))
+                self._utilization.observe(1 - connection.room / max(1, connection.capacity))
 
     def _read(self) -> Readings:
         yield metrics.STREAMS_OPENED, self._waits.read().events

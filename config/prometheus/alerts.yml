@@ -1,0 +1,66 @@
+# Alert rules for Prometheus: name this file in `rule_files`. Prometheus must scrape all nodes.
+groups:
+  - name: restate-node
+    rules:
+      # The term behind `or` is 0, for a cluster in which no worker answers.
+      - alert: RestatePartitionWithoutLeader
+        expr: |
+          max by (cluster_name) (restate_num_partitions)
+          - sum by (cluster_name) (restate_num_active_partition_leaders or 0 * restate_num_partitions)
+          > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.cluster_name }} have no leader"
+          description: "Their calls wait. `restatectl status` shows the partitions and the nodes."
+
+      # A replica that cannot reach its log knows of no lag, so the second part compares replicas.
+      - alert: RestateReplicaStuck
+        expr: |
+          (
+            restate_partition_lag_seconds > 60
+            or restate_partition_applied_lsn < on (cluster_name, partition) group_left ()
+              max by (cluster_name, partition) (restate_partition_applied_lsn)
+          )
+          unless changes(restate_partition_applied_lsn[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Partition {{ $labels.partition }} on {{ $labels.node_name }} is behind and applies nothing"
+          description: "The log of the node has the reason, such as a missing snapshot or a full disk."
+
+      - alert: RestateDiskNearlyFull
+        expr: restate_disk_free_bytes / restate_disk_size_bytes < 0.15
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.node_name }} has {{ $value | humanizePercentage }} free"
+          description: "A node with a full disk rejects calls. Enlarge the disk, or configure snapshots."
+
+      # More than a tenth of all attempts, and more than one in ten seconds.
+      - alert: RestateRetriesRising
+        expr: |
+          (sum by (cluster_name) (rate(restate_invoker_invocation_tasks_total{status="failed"}[5m])) > 0.1)
+          / sum by (cluster_name) (rate(restate_invoker_invocation_tasks_total{status="started"}[5m]))
+          > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the attempts in {{ $labels.cluster_name }} fail"
+          description: "`restate invocations list --status backing-off` shows the handlers and their errors."
+
+      # A quiet partition needs no new snapshot. Keep both numbers above your snapshot intervals.
+      - alert: RestateSnapshotsTooOld
+        expr: |
+          max by (cluster_name, partition) (restate_partition_snapshot_lag_seconds) > 6 * 3600
+          and max by (cluster_name, partition) (delta(restate_partition_applied_lsn[6h])) > 10000
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Partition {{ $labels.partition }} has had no snapshot for {{ $value | humanizeDuration }}"
+          description: "Its log cannot be trimmed. Look for `snapshot failed` in the log of its leader."

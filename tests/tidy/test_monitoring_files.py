@@ -1,0 +1,67 @@
+"""The dashboard and the alert rules are valid PromQL, and use only declared metrics and labels."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import promql_parser as promql
+import pytest
+import yaml
+
+from docs.dashboard import DASHBOARD, dashboard
+from docs.generate import DOCS
+from restate_node.types import metrics
+from tests.tidy.sources import ROOT
+
+DECLARED = {metric.name: metric for topic in metrics.TOPICS for metric in topic.metrics}
+(GROUP,) = yaml.safe_load((ROOT / "config/prometheus/alerts.yml").read_text())["groups"]
+
+
+def metrics_of(query: str) -> set[str]:
+    """Raises if the query is malformed, or names an unknown metric or label."""
+    names, used = set(), set()
+
+    def visit(node: object) -> None:
+        if isinstance(node, promql.MatrixSelector):
+            node = node.vector_selector
+        if isinstance(node, promql.VectorSelector):
+            names.add(re.sub("_(sum|count)$", "", node.name))
+            used.update(matcher.name for matcher in node.matchers.matchers)
+        if isinstance(node, promql.AggregateExpr):
+            used.update(node.modifier.labels)
+        inner = [getattr(node, side, None) for side in ("expr", "lhs", "rhs")]
+        for child in filter(None, [*inner, *getattr(node, "args", ())]):
+            visit(child)
+
+    visit(promql.parse(query))
+    for metric in (DECLARED[name] for name in names):
+        quantile = ["quantile"] if metric.has_quantiles else []
+        assert used <= {"cluster_name", "node_name", *metric.labels, *quantile}, query
+    return names
+
+
+@pytest.mark.parametrize(
+    "query", ["restate_none", 'restate_bifrost_logs{a="b"}', "rate(up)", "1 +"]
+)
+def test_mistakes_are_found(query: str) -> None:
+    """Goal: the following tests can fail. How: a wrong name, label, type and syntax."""
+    with pytest.raises((KeyError, AssertionError, ValueError)):
+        metrics_of(query)
+
+
+@pytest.mark.parametrize("rule", GROUP["rules"], ids=lambda rule: rule["alert"])
+def test_alert_rules_are_valid(rule: dict[str, str]) -> None:
+    """Goal: Prometheus loads the rule, and the manual explains it. How: parse its fields."""
+    assert rule.keys() == {"alert", "expr", "for", "labels", "annotations"}
+    assert metrics_of(rule["expr"]) and promql.parse_duration(rule["for"])
+    assert rule["alert"] in (DOCS / "monitoring.md").read_text(encoding="utf-8")
+
+
+def test_the_dashboard_shows_every_metric() -> None:
+    """Goal: the file is current and complete. How: generate it again, and parse its queries."""
+    assert DASHBOARD.read_text() == dashboard(), "run `make config`"
+    panels = [one for top in json.loads(dashboard())["panels"] for one in top.get("panels", [top])]
+    queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]
+    shown = [name for query in queries for name in metrics_of(query)]
+    assert sorted([*shown, *(one.name for one in metrics.FORMER.metrics)]) == sorted(DECLARED)
