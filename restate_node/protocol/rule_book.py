@@ -11,6 +11,7 @@ from typing import Annotated, Final
 
 import msgspec
 from msgspec import UNSET, UnsetType
+from msgspec.structs import force_setattr
 
 from restate_node.types.rules import RULES_MAX, WILDCARD, Count, Limits, Rate, Rule, RuleBook
 from restate_node.types.scopes import LEVELS_MAX, NAME_RULE, is_name
@@ -53,6 +54,7 @@ class _OfPattern(msgspec.Struct, frozen=True):
     pattern: str
 
     def __post_init__(self) -> None:
+        force_setattr(self, "pattern", self.pattern.strip().removesuffix("/"))
         parts = self.pattern.split("/", 1 + LEVELS_MAX)
         if len(parts) > 1 + LEVELS_MAX or not all(p == WILDCARD or is_name(p) for p in parts):
             raise ValueError(
@@ -81,12 +83,12 @@ def put_rules(book: RuleBook, puts: Sequence[PutRule], now_ms: int) -> tuple[Rul
     before = {rule.pattern: rule for rule in book.rules}
     rules = dict(before)
     for put in puts:
-        old = before.get(put.pattern)
+        old = rules.get(put.pattern)
         if isinstance(put.precondition, RuleMatches):
             _expect(put.pattern, old, put.precondition.version)
         elif isinstance(put.precondition, RuleDoesNotExist) and old is not None:
             raise RuleConflict(f"the rule '{put.pattern}' exists already")
-        rules[put.pattern] = _replaced(old, put, book.version + 1, now_ms)
+        rules[put.pattern] = _replaced(before.get(put.pattern), put, book.version + 1, now_ms)
     if len(rules) > RULES_MAX:
         raise RuleBookFull(f"the rule book is full at {RULES_MAX} rules: replace some by wildcards")
     return _with_rules(book, rules), [rules[put.pattern] for put in puts]
@@ -128,14 +130,16 @@ def _expect(pattern: str, rule: Rule | None, version: int) -> None:
 
 
 def _replaced(old: Rule | None, put: PutRule, version: int, now_ms: int) -> Rule:
+    """A new rule gets `version`, which no rule has had. A change adds one to that of the rule."""
     rate = put.limits.rate
     if isinstance(rate, UnsetType):
         rate = None if old is None else old.limits.rate
     limits = Limits(put.limits.concurrency, rate)
-    if old is not None and (old.limits, old.disabled) == (limits, put.disabled):
-        if old.description == put.description:
+    if old is not None:
+        has_effect = (old.limits, old.disabled) != (limits, put.disabled)
+        if not has_effect and old.description == put.description:
             return old
-        version = old.version
+        version = old.version + has_effect
     return Rule(put.pattern, limits, put.disabled, version, now_ms, put.description)
 
 

@@ -30,11 +30,16 @@ def put(book: RuleBook, *puts: PutRule) -> RuleBook:
     return put_rules(book, puts, 7)[0]
 
 
-@pytest.mark.parametrize("pattern", ["", "a*", "/a", "a//b", "a/b/c/d", "x" * 37, "a\n", "ä"])
+@pytest.mark.parametrize("pattern", ["", "a*", "/a", "a//b", "a/b/c/d", "x" * 37, "a//", "ä"])
 def test_malformed_patterns(pattern: str) -> None:
     """Goal: no malformed pattern gets into a book."""
     with pytest.raises(ValueError, match="invalid pattern"):
         PutRule(pattern)
+
+
+def test_spellings_of_a_pattern() -> None:
+    """Goal: as with Restate, outer spaces and one trailing slash do not count."""
+    assert PutRule(" a/*/\n").pattern == DeleteRule("a/*/").pattern == "a/*"
 
 
 def test_versions() -> None:
@@ -43,6 +48,7 @@ def test_versions() -> None:
     assert put(book, PutRule("s", NewLimits(1))) is book
     assert put(book, PutRule("s", NewLimits(1), "text")).rules[0].version == 1
     assert put(book, PutRule("s", NewLimits(1), disabled=True)).rules[0].version == 2
+    assert put(put(book, PutRule("t")), PutRule("s")).rules[0].version == 2
     empty, removed = delete_rules(book, [DeleteRule("s", 1), DeleteRule("t")])
     assert removed == ["s"]
     assert put(empty, PutRule("s")).rules[0].version == 3
@@ -56,6 +62,8 @@ def test_refusals() -> None:
             put(book, PutRule("0", precondition=precondition))
     with pytest.raises(RuleConflict, match="does not exist"):
         delete_rules(book, [DeleteRule("s", 1)])
+    with pytest.raises(RuleConflict, match="exists already"):
+        put(RuleBook(), PutRule("s"), PutRule("s", precondition=RuleDoesNotExist()))
     with pytest.raises(RuleBookFull):
         put(book, PutRule("s"))
 
