@@ -32,6 +32,11 @@ async def fail(_: sdk.Context) -> None:
     raise RuntimeError("not today")
 
 
+@work.handler()
+async def sleep(ctx: sdk.Context) -> None:
+    await ctx.sleep(MINUTE)
+
+
 @item.handler()
 async def hold(_: sdk.ObjectContext) -> None:
     await asyncio.sleep(30)
@@ -84,6 +89,29 @@ async def test_the_scheduler_table_shows_locks_and_delays(restate: Cluster) -> N
     assert found == {locked_out.id: ("blocked", "lock"), soon.id: ("scheduled", None)}
     [lock] = await restate.rows(sql.SYS_LOCKS, KEY)
     assert (lock["scope"], lock["lock_name"], lock["acquired_by"]) == ("s", "Item/k", holder.id)
+
+
+@pytest.mark.restate(app=APP)
+async def test_rows_of_calls_that_wait_for_a_slot(restate: Cluster) -> None:
+    """Goal: statuses, locks and durations are those that Restate 1.8.1 shows."""
+    await restate.set_rule("s", concurrency=1)
+    cancelled = await restate.send("Work/sleep", scope="s")
+    await cancelled.cancel()
+    failed = await restate.send("Work/fail", scope="s")
+    await restate.time.advance(timedelta(seconds=55))
+    running, new = [await restate.send(f"Item/{key}/hold", scope="s") for key in "ab"]
+    await restate.time.advance(timedelta(seconds=25))
+    rows = await restate.rows(sql.SYS_VQUEUES, KEY)
+    assert {row["entry_id"]: (row["status"], row["has_lock"]) for row in rows} == {
+        cancelled.id: ("cancelled", False),
+        failed.id: ("backing-off", False),
+        running.id: ("started", True),
+        new.id: ("new", False),
+    }
+    assert [row["acquired_by"] for row in await restate.rows(sql.SYS_LOCKS, KEY)] == [running.id]
+    heads = {row["head_entry_id"]: row for row in await restate.rows(sql.SYS_SCHEDULER, KEY)}
+    assert heads[failed.id]["status"] == "blocked"
+    assert 25_000 <= heads[new.id]["concurrency_rules_block_duration"] < 30_000
 
 
 async def test_a_limit_of_zero_is_refused(restate: Cluster) -> None:

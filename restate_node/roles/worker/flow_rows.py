@@ -73,6 +73,11 @@ _STAGES: Final = {
     Stage.COMPLETED: "finished",
 }
 """All others are `inbox`."""
+_ABORTED: Final = {
+    (KILLED.code, KILLED.message): "killed",
+    (CANCELLED.code, CANCELLED.message): "cancelled",
+    (CANCELLED.code, "cancelled"): "cancelled",  # as the SDKs spell it
+}
 _IN_THE_INVOKER: Final = {
     "backing-off": "its next attempt",
     "ready": "its turn under worker.invoker.concurrent-invocations-limit",
@@ -98,7 +103,7 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
         "entry_kind": "invocation",
         "stage": _STAGES.get(record.stage, "inbox"),
         "status": _entry_status(record),
-        "has_lock": holder == invocation,
+        "has_lock": holder == invocation and record.has_begun,
         "created_at": record.created_at_ms,
         "transitioned_at": record.modified_at_ms,
         "first_runnable_at": runnable_ms,
@@ -125,8 +130,8 @@ def _entry_status(record: InvocationRecord) -> str:
             return "scheduled"
         case Stage.INBOXED:
             return "new"
-        case Stage.COMPLETED if isinstance(record.outcome, Failure):
-            return {KILLED: "killed", CANCELLED: "cancelled"}.get(record.outcome, "failed")
+        case Stage.COMPLETED if isinstance(failure := record.outcome, Failure):
+            return _ABORTED.get((failure.code, failure.message.lower()), "failed")
         case Stage.COMPLETED:
             return "succeeded"
         case _:
@@ -148,25 +153,26 @@ def _ticket_values(ticket: Ticket) -> dict[str, Any]:
         "latest_attempt_blocked_on_concurrency_rules": tallies[Phase.IN_LINE].last_spent_ms,
         "total_blocked_on_concurrency_rules": tallies[Phase.IN_LINE].spent_ms,
         "total_blocked_on_lock": tallies[Phase.LOCKED_OUT].spent_ms,
+        "retry_attempts": ticket.backoff.retry_count if ticket.backoff else 0,
+        "retry_count_since_last_stored_command": ticket.backoff.failures if ticket.backoff else 0,
     }
-    if ticket.backoff is not None:
-        values["retry_attempts"] = ticket.backoff.retry_count
-        values["retry_count_since_last_stored_command"] = ticket.backoff.failures
-    if ticket.phase is Phase.BACKING_OFF:
-        values |= {"status": "backing-off", "run_at": ticket.due_ms}
+    if ticket.backoff is not None and ticket.phase is not Phase.RUNNING:
+        values |= {"status": "backing-off", "run_at": ticket.backoff.until_ms}
     return values
 
 
-def lock_values(view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
-    """A row of sys_locks."""
+def lock_values(view: View, key: bytes, raw: bytes, _: Wanted) -> Values | None:
+    """A row of sys_locks; None while the holder still waits for its first slot."""
     owner, holder = owner_in(key)[0], RawInvocationId(raw)
     record = read_invocation(view.store, holder)
+    if record is None or not record.has_begun:
+        return None
     return {
         "partition_key": owner.partition_key,
         "scope": owner.scope,
         "lock_name": f"{owner.service}/{owner.key}",
         "acquired_by": id_text(holder),
-        "acquired_at": None if record is None else record.running_at_ms or record.modified_at_ms,
+        "acquired_at": record.running_at_ms,
     }
 
 
@@ -216,6 +222,7 @@ def scheduler_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values |
     head, values = _head(view, queue)
     return {
         **values,
+        **_waits_ms(view, head),
         "partition_key": partition_key_of_id(queue.id),
         "id": queue_id_text(queue.id),
         "num_inbox": _inbox_size(queue),
@@ -237,11 +244,25 @@ def _head(view: View, queue: Queue) -> tuple[RawInvocationId | None, Values]:
     return head, {"status": "scheduled", "scheduled_at": ticket and ticket.due_ms}
 
 
+def _waits_ms(view: View, head: RawInvocationId | None) -> Values:
+    """How long the head of a queue has waited for limits and for its object, up to now."""
+    ticket = None if head is None else read_ticket(view.store, head)
+    if ticket is None or ticket.phase is None:
+        return {}
+    spent_ms = defaultdict(int, {phase: tally.spent_ms for phase, tally in ticket.tallies.items()})
+    since_ms = ticket.tallies[ticket.phase].entered_at_ms
+    spent_ms[ticket.phase] += max(0, view.now_ms - since_ms)
+    return {
+        "concurrency_rules_block_duration": spent_ms[Phase.IN_LINE],
+        "lock_block_duration": spent_ms[Phase.LOCKED_OUT],
+    }
+
+
 def _limited(queue: Queue, bottleneck: Bottleneck) -> Values:
     return _blocked(
         "limit-key-concurrency" if bottleneck.is_full else "limit-key-rate",
         scope=queue.path[0],
-        limit_key=_limit_key(queue),
+        limit_key=_limit_key(queue) or "",
         blocked_level=_level(bottleneck.counter).lower(),
         blocked_rule=bottleneck.rule.pattern,
     )

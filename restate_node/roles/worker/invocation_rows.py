@@ -70,6 +70,7 @@ class View:
     index: InvocationIndex
     invoker: Invoker
     services: Services
+    now_ms: int = 0
 
 
 def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:

@@ -387,9 +387,9 @@ class LeaderWork:
 
     def read_rows(self, request: ReadRows) -> Rows:
         """A page of a table; raises RpcFailure."""
-        clock = self._context.clock
+        clock, store = self._context.clock, self._store
         due_s = clock.monotonic() + PAGE_S_MAX
-        view = View(self._store.summaries, self._store.index, self.invoker, self._services)
+        view = View(store.summaries, store.index, self.invoker, self._services, clock.unix_ms())
         return read_rows(view, request, lambda: clock.monotonic() > due_s)
 
     # ------------------------------------------------------------ inside
