@@ -10,7 +10,7 @@ from typing import Literal, TypeAlias
 
 from restate_node.sim.history import Event
 
-Standing: TypeAlias = Literal["waits", "runs", "is away"]
+Standing: TypeAlias = Literal["waits", "returns", "runs", "is away"]
 
 
 @dataclass(frozen=True, slots=True)

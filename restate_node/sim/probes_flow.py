@@ -104,5 +104,7 @@ class FlowProbe:
 def _standing(former: Stage | None, stage: Stage) -> Standing:
     if stage is Stage.INVOKED:
         return "runs"
+    if stage is Stage.READY and former in (Stage.SUSPENDED, Stage.PAUSED):
+        return "returns"
     backs_off = former is Stage.INVOKED
     return "waits" if stage in (Stage.INBOXED, Stage.READY) and not backs_off else "is away"

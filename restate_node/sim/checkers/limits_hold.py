@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history import History
-from restate_node.sim.history_flow import RuleApplied, StandingChanged
+from restate_node.sim.history_flow import RuleApplied, Standing, StandingChanged
 
 Path = tuple[str, ...]
 
@@ -42,16 +42,19 @@ def find_too_fast(history: History) -> Iterator[str]:
 
 
 def find_overtaking(history: History) -> Iterator[str]:
-    """All calls in scopes go to one service, so each path has one queue."""
-    lines: dict[Path, list[str]] = defaultdict(list)
+    """All calls in scopes go to one service, so each path has one queue. Calls that return from a
+    suspension or a pause come first.
+    """
+    lines: dict[Path, dict[str, Standing]] = defaultdict(dict)
     for event in history.of(StandingChanged):
         line = lines[event.path]
-        if event.invocation in line:
-            if event.standing == "runs" and line[0] != event.invocation:
-                yield f"{_start(event, event.path)}, but {line[0]} had waited longer"
-            line.remove(event.invocation)
-        if event.standing == "waits":
-            line.append(event.invocation)
+        if event.standing == "runs" and event.invocation in line:
+            first = next((call for call in line if line[call] == "returns"), next(iter(line)))
+            if first != event.invocation:
+                yield f"{_start(event, event.path)}, but {first} had waited longer"
+        line.pop(event.invocation, None)
+        if event.standing in ("waits", "returns"):
+            line[event.invocation] = event.standing
 
 
 def _by_level(history: History) -> Iterator[tuple[StandingChanged, Path, RuleApplied | None]]:

@@ -76,6 +76,26 @@ def test_limit_keys_take_turns() -> None:
     assert [calls.index(call) for call in scope.started] == [0, 1, 4, 2, 5, 3]
 
 
+def test_calls_that_have_begun_continue_first() -> None:
+    """Goal: a long queue does not hold up older calls. Only a failed one goes to its end."""
+    scope = Scope()
+    scope.rule("s", 1)
+    a, b, killed, c, failed, running, new = (scope.add() for _ in range(7))
+    for call in (a, b, killed, c):
+        scope.order(Control.PAUSE, call)
+    scope.report(failed, end=wal.BackingOff(scope.now_ms + 5000, 1, 1))
+    for call in (a, b, killed):
+        scope.order(Control.RESUME, call)
+    scope.wait(5000)
+    for place, call in enumerate((a, b, killed, new, failed)):
+        assert scope.why(call) == f"limit `s`: 1 of 1 run, {place} before it"
+    scope.order(Control.KILL, killed)
+    scope.order(Control.RESUME, c)
+    for call in (running, a, b, c, new, failed):
+        assert scope.started[-1] == call
+        scope.finish(call)
+
+
 def test_reasons() -> None:
     """Goal: each waiting invocation names its obstacle and its place."""
     scope = Scope()

@@ -78,8 +78,12 @@ def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
 
 def _ahead(tree: Tree, queue: Queue, ticket: Ticket) -> str:
     """Counted by the numbers of tickets. If some have left the middle, only a bound is known."""
-    assert queue.first is not None and queue.last is not None, "the ticket is in this line"
-    others = queue.tallies[Phase.IN_LINE].size - 1
-    most = min(others, ticket.number - tree.get(Ticket, queue.first).number)
-    fewest = max(0, others - (tree.get(Ticket, queue.last).number - ticket.number))
+    if ticket.has_returned:
+        first, last, front, size = queue.first, queue.last_returned, 0, queue.returned.size
+    else:
+        first, last = tree.following(queue, queue.last_returned), queue.last
+        front, size = queue.returned.size, queue.tallies[Phase.IN_LINE].size
+    assert first is not None and last is not None, "the ticket is in this part of the line"
+    most = min(size - 1, front + ticket.number - tree.get(Ticket, first).number)
+    fewest = max(front, size - 1 - (tree.get(Ticket, last).number - ticket.number))
     return str(most) if most == fewest else f"at most {most}"

@@ -106,8 +106,9 @@ class Scheduler:
         if phase not in (Phase.IN_LINE, Phase.RUNNING):
             ticket.backoff = None
         if phase is Phase.IN_LINE:
-            ticket.number = queue.tallies[phase].entered
-        self._tree.set_in_line(queue, ticket, phase is Phase.IN_LINE)
+            self._join(queue, ticket, has_returned=former in (Phase.SUSPENDED, Phase.PAUSED))
+        else:
+            self._leave(queue, ticket)
         self._update_queue(queue, slots=(phase is Phase.RUNNING) - (former is Phase.RUNNING))
 
     def pause(self, queue_id: bytes, is_paused: bool) -> None:
@@ -156,6 +157,25 @@ class Scheduler:
         return admitted
 
     # ------------------------------------------------------------ lines
+
+    def _join(self, queue: Queue, ticket: Ticket, *, has_returned: bool) -> None:
+        """A ticket that returns is older than those that have not begun, so it goes before them.
+        Otherwise all calls of a long queue would begin before the first one ends.
+        """
+        self._tree.insert(queue, ticket, after=queue.last_returned if has_returned else queue.last)
+        ticket.has_returned = has_returned
+        if has_returned:
+            queue.returned.entered += 1
+            ticket.number, queue.last_returned = queue.returned.entered, ticket.key
+        else:
+            ticket.number = queue.tallies[Phase.IN_LINE].entered - queue.returned.entered
+
+    def _leave(self, queue: Queue, ticket: Ticket) -> None:
+        if queue.last_returned == ticket.key:
+            queue.last_returned = ticket.before
+        queue.returned.left += ticket.has_returned
+        ticket.has_returned = False
+        self._tree.set_in_line(queue, ticket, False)
 
     def _first_in_line(self) -> tuple[list[Counter], Queue, Ticket]:
         counters: list[Counter] = []

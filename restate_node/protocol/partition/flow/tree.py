@@ -144,6 +144,9 @@ class Queue(Row):
     """The sum over these."""
     end_to_end_ms: int = 0
     """The sum over those that have finished."""
+    returned: Tally = msgspec.field(default_factory=Tally)
+    """The front of its line: tickets that have returned from a suspension or a pause."""
+    last_returned: bytes | None = None
 
     @property
     def is_needed(self) -> bool:
@@ -156,7 +159,7 @@ class Ticket(Row):
     queue: bytes = b""
     phase: Phase | None = None
     number: int = 0
-    """Rises along the line."""
+    """Rises along the front of the line, and again along the rest."""
     due_ms: int | None = None
     """Until when it is delayed or backs off."""
     tallies: dict[Phase, Tally] = {}
@@ -164,6 +167,8 @@ class Ticket(Row):
     """If the last run ended so. The run that follows continues its counts."""
     commands: int = 0
     """In the journal at that time. With more, the invocation has made progress since."""
+    has_returned: bool = False
+    """Whether it is in the front of the line."""
 
     @property
     def is_needed(self) -> bool:
@@ -224,15 +229,22 @@ class Tree:
 
     def set_in_line(self, parent: Row, row: Row, is_in_line: bool) -> None:
         """Join the line of the parent at its end, or leave it. A row in line keeps its place."""
-        if row.is_in_line == is_in_line:
-            return
-        row.is_in_line = is_in_line
-        if is_in_line:
-            self._link(parent, parent.last, row.key)
-            self._link(parent, row.key, None)
-        else:
+        if is_in_line and not row.is_in_line:
+            self.insert(parent, row, after=parent.last)
+        elif row.is_in_line and not is_in_line:
             self._link(parent, row.before, row.behind)
-            row.before = row.behind = None
+            row.is_in_line, row.before, row.behind = False, None, None
+
+    def insert(self, parent: Row, row: Row, after: bytes | None) -> None:
+        """Join the line of the parent behind a row, or as the first."""
+        behind = self.following(parent, after)
+        self._link(parent, after, row.key)
+        self._link(parent, row.key, behind)
+        row.is_in_line = True
+
+    def following(self, parent: Row, key: bytes | None) -> bytes | None:
+        """The row behind this one in the line of the parent. The first row follows None."""
+        return parent.first if key is None else self.get(Row, key).behind
 
     def _link(self, parent: Row, before: bytes | None, behind: bytes | None) -> None:
         """Make two rows neighbours. None stands for an end of the line."""
