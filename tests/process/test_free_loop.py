@@ -32,7 +32,6 @@ pytestmark = pytest.mark.process
 
 VALUE: Final = Random(1).randbytes(30_000_000)
 LIMIT_BYTES: Final = 2 * 1024**3
-HANDLERS: Final = 12
 CALLS: Final = 1000
 REPETITIONS_MAX: Final = 3
 ANSWER_WITHIN_S: Final = 180.0
@@ -45,6 +44,11 @@ awakeables: SimpleQueue[str] = SimpleQueue()
 @large.handler()
 async def nothing(ctx: restate.Context, _: int) -> None:
     pass
+
+
+@large.handler(input_serde=BytesSerde())
+async def take(ctx: restate.Context, value: bytes) -> bool:
+    return value == VALUE
 
 
 @large.handler(output_serde=BytesSerde())
@@ -136,13 +140,18 @@ def stalls(node: NodeProcess) -> int:
     return int(float(found[1]))
 
 
+def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
+    """Goal: the bound includes caches and write buffers. Method: the first calls of the node."""
+    assert copies(node, 3, lambda: check_call(node, "Large/take", VALUE, b"true")) <= 3
+
+
 @pytest.mark.parametrize(
     ("path", "body", "expected"),
     [
         pytest.param("Kept/a/echo", VALUE, VALUE, id="body and result"),
         pytest.param("Large/step", b"0", b"true", id="step"),
         pytest.param("Kept/a/call", b"0", b"true", id="call"),
-        pytest.param("Large/send", b"%d" % CALLS, b"true", id="many calls"),
+        pytest.param("Large/send", b"%d" % CALLS, b"true", id="many calls", marks=pytest.mark.slow),
     ],
 )
 def test_calls_leave_the_loop_free(
@@ -195,19 +204,32 @@ def test_lists_leave_the_loop_free(node: NodeProcess, query: str) -> None:
     check_free(node, lambda: ask(node, query))
 
 
+def test_a_stall_is_noticed(node: NodeProcess) -> None:
+    """Goal: the tests above can fail. Method: a signal makes the node compute for 30 ms."""
+    before = stalls(node)
+    node.running.send_signal(watched_node.STALL)
+    eventually(lambda: stalls(node) > before, ANSWER_WITHIN_S, "the stall is counted", [node])
+
+
+@pytest.mark.slow
 def test_many_handlers_send_large_values_at_once(node: NodeProcess) -> None:
     """Goal: a node with 2 GB survives, and has less than one copy of each value. Method: its memory
     while twelve handlers return one.
     """
+    assert copies(node, 12, lambda: check_call(node, "Large/give", b"0", VALUE)) < 1
+
+
+def copies(node: NodeProcess, count: int, work: Callable[[], None]) -> float:
+    """How much the node's memory grows for each of so many calls at once, in sizes of `VALUE`."""
     process = psutil.Process(node.running.pid)
     highest = before = process.memory_info().rss
-    with ThreadPoolExecutor(HANDLERS) as pool:
-        calls = [pool.submit(check_call, node, "Large/give", b"0", VALUE) for _ in range(HANDLERS)]
+    with ThreadPoolExecutor(count) as pool:
+        calls = [pool.submit(work) for _ in range(count)]
         while futures.wait(calls, timeout=0.05).not_done:
             highest = max(highest, process.memory_info().rss)
     for done in calls:
         done.result()
-    assert highest - before < HANDLERS * len(VALUE)
+    return (highest - before) / count / len(VALUE)
 
 
 def check_call(node: NodeProcess, path: str, body: bytes, expected: bytes) -> None:

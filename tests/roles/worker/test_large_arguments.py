@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from invocation_playground import (
     Playground,
@@ -12,7 +14,10 @@ from invocation_playground import (
 from msgspec.structs import replace as replace_fields
 from worker_world import P0, World, run
 
+from restate_node.protocol.partition import value_table
+from restate_node.protocol.partition.tables import successor
 from restate_node.roles.worker.invoker import sender
+from restate_node.roles.worker.partition_store import FAMILY, store_path
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.invocation_messages import (
@@ -64,5 +69,43 @@ def test_a_large_argument_is_sent_while_it_is_read(
         )
         assert rows.rows[0][1] > 300_000 and len(rows.rows) == 2, "the argument is still sent"
         assert (await ended(worker, call.id)).outcome == Success(b"now")
+
+    run(main, seed)
+
+
+def test_a_snapshot_has_the_pieces_and_their_timers(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a new leader neither loses nor leaks a piece. Method: two uploads begin, and a replica
+    takes over from a snapshot. Only one client continues.
+    """
+    monkeypatch.setattr(value_table, "KEPT_MS", 60_000)
+    continued, abandoned = (Reference(MARK + 12 * letter) for letter in (b"c", b"a"))
+
+    async def main(world: World) -> None:
+        async def echo(ctx: Conversation) -> bytes:
+            return ctx.argument
+
+        play = Playground(world, {"Greeter/echo": echo})
+        call = replace_fields(play.call("Greeter", "echo"), argument=continued, pieces=2)
+        world.add_bucket()
+        one, two = await world.add_workers(2)
+        two.kill()
+        await world.elect(one, to=[one])
+        for reference in (continued, abandoned):
+            await one.ask(SubmitPiece(P0, call.id, Piece(reference, 0, b"one ")))
+        await world.caught_up(one)
+        world.log.trimmed = (await one.snapshot()).min_applied_lsn
+        one.kill()
+        await two.boot()
+        await world.elect(two, to=[two])
+        await two.ask(SubmitPiece(P0, call.id, Piece(continued, 1, b"two")))
+        assert (await submit(two, call)).outcome == Success(b"one two")
+
+        stored = two.medium.stores[store_path(P0)].families[FAMILY]
+        prefix = value_table.PIECE + abandoned
+        assert any(stored.rows(prefix, successor(prefix), 1, reverse=False))
+        await asyncio.sleep(value_table.KEPT_MS / 1000 + 1)  # virtual time
+        assert not any(stored.rows(prefix, successor(prefix), 1, reverse=False))
 
     run(main, seed)
