@@ -40,10 +40,11 @@ AMBIENT_EXCEPTIONS = {
 
 OWNERS = {
     "aiobotocore": ("runtime/real",),
+    "confluent_kafka": ("ingest",),
     "connectrpc": ("runtime/real",),
     "cryptography": ("runtime/real", "ctl"),
     "datafusion": ("roles/admin/sql",),
-    "grpc": ("ctl",),
+    "grpc": ("ctl", "ingest"),
     "grpc_tools": (),
     "httptools": ("runtime/real",),
     "hypercorn": ("runtime/real",),
