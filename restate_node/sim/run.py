@@ -46,6 +46,7 @@ from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
 from restate_node.sim.probes import dump_state, probes
 from restate_node.sim.probes_flow import FlowProbe
+from restate_node.sim.probes_ingestion import ingestion_probe
 from restate_node.sim.probes_invocations import JournalProbe
 from restate_node.sim.probes_schedules import schedule_probe
 from restate_node.sim.recorder import Recorder
@@ -59,7 +60,7 @@ from restate_node.sim.scenario import (
 from restate_node.sim.service_trouble import ServicePark
 from restate_node.sim.settling import Settling
 from restate_node.sim.timeline import Sink, Timeline
-from restate_node.sim.workloads import schedules
+from restate_node.sim.workloads import ingestion, schedules
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
@@ -128,6 +129,7 @@ class SimulatedRun:
         self.loop = loop
         self.options = options
         self._schedules: schedules.ScheduleLoad | None = None
+        self._topic = ingestion.Topic("topic")
         self._clients: list[asyncio.Task[None]] = []
         setting = options.world or _setting(loop.streams)
         self.scenario = setting.scenario
@@ -160,6 +162,8 @@ class SimulatedRun:
                 self._spawn(life, client.run(life, self.stage), client.name)
             if self.stage.load is not None and self.scenario.has_schedules:
                 self._spawn(life, self._schedule_load().run(life, self.stage), "schedules")
+            if self.stage.load is not None and self.scenario.has_ingestion:
+                self._spawn(life, ingestion.produce(self._topic, life, self.stage), "producer")
 
     def _schedule_load(self) -> schedules.ScheduleLoad:
         """Its moments begin when the first node is ready."""
@@ -188,6 +192,8 @@ class SimulatedRun:
         journals += [schedule_probe(self.recorder)] if self.scenario.has_schedules else []
         if self.stage.load and self.stage.load.limits_seed is not None:
             journals += FlowProbe(self.recorder).substitutions()
+        if self.scenario.has_ingestion:
+            journals += [ingestion_probe(self.recorder), *ingestion.SMALL_SIZES]
         return [*probes(self.recorder), *journals, *self.ambush.substitutions(), *pace]
 
     async def main(self) -> None:
@@ -372,6 +378,8 @@ def _scenario(streams: Streams) -> Scenario:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
     if streams.stream("schedules").random() < schedules.PROBABILITY:
         scenario = replace(scenario, has_schedules=True)
+    if streams.stream("ingestion").random() < ingestion.PROBABILITY:
+        scenario = replace(scenario, has_ingestion=True)
     return replace(
         scenario, load=with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
     )

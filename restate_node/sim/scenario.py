@@ -82,7 +82,8 @@ class Scenario:
     load: Load | None = None
     """Invocations that run; None: the cluster is used for its logs and state only."""
     has_schedules: bool = False
-    """Only with a load."""
+    has_ingestion: bool = False
+    """Both only with a load."""
     quiet_seconds: float = 0.0
     """At the end nothing happens for so long, and nothing may change."""
 

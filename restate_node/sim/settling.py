@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
 from restate_node.protocol.partition.schedule_table import schedules_from
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX, rows_of
@@ -82,9 +83,10 @@ class Settling:
         await asyncio.wait({task}, timeout=ORDER_SECONDS_MAX)
 
     def _left(self) -> list[str]:
-        """Invocations and schedules of leaders that have not ended."""
+        """Invocations, schedules and backlogs of leaders that have not ended."""
         schedules = [text for store in self._led() for text in _busy_schedules(store)]
-        return [str(unfinished) for unfinished in self._unfinished()] + schedules
+        backlogs = [f"{n} calls in backlogs" for n in map(waiting_calls, self._led()) if n]
+        return [str(unfinished) for unfinished in self._unfinished()] + schedules + backlogs
 
     def _unfinished(self) -> list[Unfinished]:
         return [unfinished for store in self._led() for unfinished in _unfinished(store)]

@@ -27,6 +27,7 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 PATH: Final = f"/{pb.DESCRIPTOR.package}.IngestionSvc/Ingest"
 
 _HEAD: Final = struct.Struct(">?I")
+HEAD_BYTES: Final = _HEAD.size
 
 
 class RequestReader:
@@ -46,7 +47,7 @@ class RequestReader:
     def next(self) -> Request | None:
         """The next request, if it is complete. Raises StreamError."""
         buffer = self._buffer
-        if len(buffer) < _HEAD.size:
+        if len(buffer) < HEAD_BYTES:
             return None
         is_compressed, length = _HEAD.unpack_from(buffer)
         if is_compressed:
@@ -57,10 +58,10 @@ class RequestReader:
                 "send less, or raise ingress.request-size-limit"
             )
             raise StreamError(ErrorKind.GO_AWAY, text)
-        end = _HEAD.size + length
+        end = HEAD_BYTES + length
         if len(buffer) < end:
             return None
-        message = bytes(memoryview(buffer)[_HEAD.size : end])
+        message = bytes(memoryview(buffer)[HEAD_BYTES:end])
         del buffer[:end]
         return _decode(message)
 

@@ -33,7 +33,13 @@ from restate_node.sim.history import (
     Trimming,
 )
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request
-from tests.sim import cluster_histories, flow_histories, invocation_histories, schedule_histories
+from tests.sim import (
+    cluster_histories,
+    flow_histories,
+    ingestion_histories,
+    invocation_histories,
+    schedule_histories,
+)
 
 BY_NAME: dict[str, Checker] = {checker.name: checker for checker in CHECKERS}
 
@@ -232,8 +238,8 @@ BAD: dict[str, list[list[Event]]] = {
 
 GOOD |= cluster_histories.GOOD | invocation_histories.GOOD | schedule_histories.GOOD
 BAD |= cluster_histories.BAD | invocation_histories.BAD | schedule_histories.BAD
-GOOD |= flow_histories.GOOD
-BAD |= flow_histories.BAD
+GOOD |= flow_histories.GOOD | ingestion_histories.GOOD
+BAD |= flow_histories.BAD | ingestion_histories.BAD
 
 
 def test_every_checker_has_good_and_bad_histories() -> None:

@@ -14,7 +14,13 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from restate_node.protocol.partition.tables import CorruptTable, Mutation, TableReader, successor
+from restate_node.protocol.partition.tables import (
+    CorruptTable,
+    Mutation,
+    TableReader,
+    rows_of,
+    successor,
+)
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import Invocation
 
@@ -37,6 +43,11 @@ def read_backlog(tables: TableReader, producer: bytes) -> Backlog:
     """Empty for an unknown producer."""
     row = tables.get(BACKLOG + producer)
     return Backlog() if row is None else _decode(row, Backlog)
+
+
+def waiting_calls(tables: TableReader) -> int:
+    """Of all producers. Reads one row for each that has a backlog."""
+    return sum(_decode(row, Backlog).calls for _, row in rows_of(tables, BACKLOG))
 
 
 def next_producer(tables: TableReader, after: bytes) -> bytes | None:

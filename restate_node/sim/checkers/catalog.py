@@ -24,6 +24,7 @@ from restate_node.sim.checkers import (
     moments_once,
     no_change_when_quiet,
     nodesets_satisfy,
+    offsets_once,
     one_cluster,
     one_leader_per_epoch,
     one_raft_leader,
@@ -86,6 +87,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     operators_obeyed.CHECKER,
     status_honest.CHECKER,
     moments_once.CHECKER,
+    offsets_once.CHECKER,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong
 results.

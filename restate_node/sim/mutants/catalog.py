@@ -36,6 +36,7 @@ from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.mutants.control import CONTROL_MUTANTS
 from restate_node.sim.mutants.forming import FORMING_MUTANTS
+from restate_node.sim.mutants.ingestion import INGESTION_MUTANTS
 from restate_node.sim.mutants.invocations import INVOCATION_MUTANTS
 from restate_node.sim.mutants.limits import LIMIT_MUTANTS
 from restate_node.sim.mutants.operators import OPERATOR_MUTANTS
@@ -233,6 +234,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
         *STORAGE_MUTANTS,
         *CONTROL_MUTANTS,
         *FORMING_MUTANTS,
+        *INGESTION_MUTANTS,
         *INVOCATION_MUTANTS,
         *LIMIT_MUTANTS,
         *OPERATOR_MUTANTS,
