@@ -34,13 +34,13 @@ from benchmarks.workplace import workplace
 from benchmarks.world import WorldFailed
 from restate_node.ingest.producer import Producer, open_channel
 from restate_node.runtime.real.loop import run
+from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.ingestion import FIRST_WINDOW_BYTES
-from restate_node.wire.ingestion import PATH, frame
+from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 STREAM = 1
-HEAD_BYTES = 5
 START = pb.IngestionStart(
     producer_id="benchmark",
     deduplication_mode=pb.OFFSET_BASED,
@@ -104,7 +104,7 @@ async def push_frames(port: int, records: Sequence[pb.IngestionInvocation]) -> N
 async def push_grpcio(port: int, records: Sequence[pb.IngestionInvocation]) -> None:
     """Returns when all records are acknowledged."""
     committed = Watch(-1)
-    async with open_channel(f"http://{HOST}:{port}") as channel, asyncio.TaskGroup() as group:
+    async with open_channel(f"http://{HOST}:{port}") as channel, task_group() as group:
         producer = Producer([channel], START, committed.set)
         for record in records:
             producer.send(record)

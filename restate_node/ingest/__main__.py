@@ -41,7 +41,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 async def _run(arguments: argparse.Namespace) -> None:
     if find_spec("confluent_kafka") is None:
-        raise CannotIngest("the Kafka client is missing: pip install confluent-kafka")
+        raise CannotIngest("the Kafka client is missing: run pip install 'restate-node[kafka]'")
     from restate_node.ingest.kafka import Subscription, consume
 
     own = {"bootstrap.servers": arguments.brokers, "group.id": arguments.group}

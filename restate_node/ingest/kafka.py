@@ -26,6 +26,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from restate_node import __version__
 from restate_node.ingest.producer import CannotIngest, Producer
 from restate_node.ingest.routes import BadRecord, Route
+from restate_node.runtime.tasks import task_group
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)
@@ -61,7 +62,7 @@ class _Assigned:
 
 async def consume(subscription: Subscription, channels: Sequence[grpc.aio.Channel]) -> None:
     """Until cancelled; raises CannotIngest, in an exception group."""
-    async with asyncio.TaskGroup() as group:
+    async with task_group() as group:
         try:
             await _Member(subscription, channels, group.create_task).run()
         except KafkaException as error:

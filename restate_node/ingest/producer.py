@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import grpc
 import structlog
 
+from restate_node.runtime.tasks import task_group
 from restate_node.types.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
@@ -103,7 +104,7 @@ class Producer:
         """Returns why the stream has ended, and whether another one may succeed."""
         encode, decode = pb.IngestionRequest.SerializeToString, pb.IngestionResponse.FromString
         call: Call = channel.stream_stream(PATH, encode, decode)()
-        async with asyncio.TaskGroup() as group:
+        async with task_group() as group:
             writing = group.create_task(self._write(call))
             try:
                 return await self._read(call)

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
 from restate_node.roles.http_ingress.requests import ClientLeft, Receive
+from restate_node.runtime.tasks import task_group
 from restate_node.types.grpc_status import StatusCode
 
 Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
@@ -54,7 +55,7 @@ class GrpcCall:
         trailers = [(b"grpc-status", b"%d" % status)]
         if text:
             trailers.append((b"grpc-message", quote(text, safe=" :,/").encode()))
-        async with asyncio.TaskGroup() as group:
+        async with task_group() as group:
             discarding = group.create_task(self._discard())
             with suppress(ClientLeft):
                 await self._emit(type="http.response.body")

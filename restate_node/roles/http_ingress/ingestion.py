@@ -29,6 +29,7 @@ from restate_node.roles.http_ingress.grpc_call import GrpcCall
 from restate_node.roles.http_ingress.requests import ClientLeft
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Format
 from restate_node.types.grpc_status import StatusCode
@@ -135,7 +136,7 @@ class _Session:
         """Raises ClientLeft. Cancellation is safe: the producer repeats what is unacknowledged."""
         has_left = False
         try:
-            async with asyncio.TaskGroup() as group:
+            async with task_group() as group:
                 others = group.create_task(self._read()), group.create_task(_fail_at(stopping))
                 await self._write()
                 for task in others:
@@ -241,7 +242,7 @@ class _Session:
     async def _write_round(self) -> None:
         tables = self._context.metadata.partition_table
         table = await tables.until(lambda table: table.partition_of(0) is not None)
-        async with asyncio.TaskGroup() as group:
+        async with task_group() as group:
             for batch in self._stream.begin_round(table):
                 group.create_task(self._write_batch(batch))
             self._changes.touch()

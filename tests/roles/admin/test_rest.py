@@ -102,19 +102,15 @@ async def test_cluster_health(bench: Bench) -> None:
     assert told == {"cluster_name": "test", "metadata_cluster_health": {"members": [1]}}
 
 
-async def test_kafka_is_not_supported(bench: Bench) -> None:
-    """Goal: nothing is listed, and making something says why not."""
+async def test_kafka_paths_name_the_command(bench: Bench) -> None:
+    """Goal: the lists are empty, and all other requests say what to run instead."""
     assert (await bench.call("GET", "/subscriptions")).json == {"subscriptions": []}
     assert (await bench.call("GET", "/kafka-clusters")).json == {"clusters": []}
+    requests = [("PATCH", "/kafka-clusters/x")]
     for path in ("/subscriptions", "/kafka-clusters"):
-        assert "Kafka" in (await bench.post(path)).refused(501)
-        assert "Kafka" in (await bench.call("GET", f"{path}/x")).refused(404)
-
-
-async def test_kafka_clusters_cannot_be_changed(bench: Bench) -> None:
-    """Goal: tools get a reason, instead of an answer without a body."""
-    for method in ("PATCH", "DELETE"):
-        assert "Kafka" in (await bench.call(method, "/kafka-clusters/x")).refused(404)
+        requests += [("POST", path), ("GET", f"{path}/x"), ("DELETE", f"{path}/x")]
+    for method, path in requests:
+        assert "restate-ingest --brokers" in (await bench.call(method, path)).refused(501)
 
 
 async def test_queries_may_be_missing(bench: Bench) -> None:

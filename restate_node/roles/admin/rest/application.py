@@ -155,19 +155,15 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
             answers={200: SqlRows},
             binary_type=ResultFormat.ARROW.value,
         ),
-        AdminPath("GET", "/subscriptions", cluster.no_subscriptions, "Kafka is not supported"),
-        AdminPath("POST", "/subscriptions", cluster.no_kafka, "Kafka is not supported"),
-        AdminPath("GET", "/subscriptions/{id}", cluster.nothing_here, "Kafka is not supported"),
-        AdminPath("DELETE", "/subscriptions/{id}", cluster.nothing_here, "Kafka is not supported"),
-        AdminPath("GET", "/kafka-clusters", cluster.no_kafka_clusters, "Kafka is not supported"),
-        AdminPath("POST", "/kafka-clusters", cluster.no_kafka, "Kafka is not supported"),
-        AdminPath("GET", "/kafka-clusters/{name}", cluster.nothing_here, "Kafka is not supported"),
-        AdminPath(
-            "PATCH", "/kafka-clusters/{name}", cluster.nothing_here, "Kafka is not supported"
-        ),
-        AdminPath(
-            "DELETE", "/kafka-clusters/{name}", cluster.nothing_here, "Kafka is not supported"
-        ),
+        AdminPath("GET", "/subscriptions", cluster.no_subscriptions, "Use restate-ingest"),
+        AdminPath("POST", "/subscriptions", cluster.no_kafka, "Use restate-ingest"),
+        AdminPath("GET", "/subscriptions/{id}", cluster.no_kafka, "Use restate-ingest"),
+        AdminPath("DELETE", "/subscriptions/{id}", cluster.no_kafka, "Use restate-ingest"),
+        AdminPath("GET", "/kafka-clusters", cluster.no_kafka_clusters, "Use restate-ingest"),
+        AdminPath("POST", "/kafka-clusters", cluster.no_kafka, "Use restate-ingest"),
+        AdminPath("GET", "/kafka-clusters/{name}", cluster.no_kafka, "Use restate-ingest"),
+        AdminPath("PATCH", "/kafka-clusters/{name}", cluster.no_kafka, "Use restate-ingest"),
+        AdminPath("DELETE", "/kafka-clusters/{name}", cluster.no_kafka, "Use restate-ingest"),
     ]
 
 

@@ -1,7 +1,7 @@
 """About the cluster and this server: health, version, what is not supported.
 
-Kafka subscriptions are not supported: there are none, and none can be made. That is an answer (501
-and a reason), because tools ask for them.
+A node does not consume Kafka; `restate-ingest` does. The two lists of Kafka objects are empty,
+so that tools can read them. All other Kafka paths answer 501 with the command.
 """
 
 from __future__ import annotations
@@ -140,9 +140,8 @@ class ClusterPages:
         return json_response(200, {"clusters": []})
 
     async def no_kafka(self, _: Request) -> Response:
-        raise RequestRefused(501, "Kafka subscriptions are not supported by this server")
-
-    async def nothing_here(self, request: Request) -> Response:
         raise RequestRefused(
-            404, f"there is no {request.url.path[:256]}: Kafka is not supported here"
+            501,
+            "a node does not consume Kafka: run pip install 'restate-node[kafka]', then "
+            "restate-ingest --brokers HOST:PORT --group GROUP TOPIC=Service/handler",
         )
