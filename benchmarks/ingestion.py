@@ -1,7 +1,9 @@
-"""`python -m benchmarks.ingestion`: how fast one node accepts records from one stream.
+"""`python -m benchmarks.ingestion`: how fast one node accepts and runs the records of a stream.
 
-The clock stops at the last acknowledgement. The node runs handlers meanwhile, and its processor
-time includes them. Most records are still in backlogs at the end.
+    accepted    until the last acknowledgement; most records are in backlogs then
+    sustained   until the handler has run for the last record
+
+The handler returns fixed bytes, and runs in the process of the benchmark.
 
 The client `frames` speaks HTTP/2 itself and sends many records in one write, as clients in Java or
 Go do. `grpcio` is the client of `restate-ingest`, which is slower than the node.
@@ -18,12 +20,13 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from time import perf_counter
+from urllib.request import urlopen
 
 from h2.connection import H2Connection
 from h2.events import DataReceived
 from rich.table import Table
 
-from benchmarks.cluster_files import HOST
+from benchmarks.cluster_files import HOST, Place
 from benchmarks.host import host_facts
 from benchmarks.measurement import MEGABYTE
 from benchmarks.processes import processor_seconds, resident_bytes
@@ -37,10 +40,14 @@ from restate_node.runtime.real.loop import run
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.ingestion import FIRST_WINDOW_BYTES
+from restate_node.types.metrics import ATTEMPTS
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 STREAM = 1
+SCRAPE_PAUSE_S = 1.0
+STALL_S = 60.0
+RECORDS_PER_S_MIN = 50
 START = pb.IngestionStart(
     producer_id="benchmark",
     deduplication_mode=pb.OFFSET_BASED,
@@ -123,14 +130,32 @@ async def measure(arguments: argparse.Namespace, directory: Path) -> dict[str, f
     for record in records if arguments.keys else ():
         record.idempotency_key = str(record.offset)
     async with three_nodes(directory, 1, arguments.partitions) as nodes:
-        used_s, began_s = processor_seconds(nodes.process_ids), perf_counter()
-        await CLIENTS[arguments.client](nodes.places[0].ingress_port, records)
-        took_s, used_s = perf_counter() - began_s, processor_seconds(nodes.process_ids) - used_s
-        return {
-            "records accepted per second": count / took_s,
-            "processor time of the node per record, µs": used_s / count * 1e6,
-            "memory of the node at the end, MB": resident_bytes(nodes.process_ids[0]) / MEGABYTE,
-        }
+        (place,), (process,) = nodes.places, nodes.process_ids
+        earlier = await asyncio.to_thread(completed_count, place)
+        used_s, began_s = processor_seconds([process]), perf_counter()
+
+        def so_far(phase: str) -> dict[str, float]:
+            used_us = (processor_seconds([process]) - used_s) * 1e6
+            return {
+                f"{phase}: records per second": count / (perf_counter() - began_s),
+                f"{phase}: processor time of the node per record, µs": used_us / count,
+                f"{phase}: memory of the node, MB": resident_bytes(process) / MEGABYTE,
+            }
+
+        await CLIENTS[arguments.client](place.ingress_port, records)
+        accepted = so_far("accepted")
+        async with asyncio.timeout(STALL_S + count / RECORDS_PER_S_MIN):
+            while await asyncio.to_thread(completed_count, place) < earlier + count:  # noqa: ASYNC110
+                await asyncio.sleep(SCRAPE_PAUSE_S)
+        return accepted | so_far("sustained")
+
+
+def completed_count(place: Place) -> float:
+    """How many attempts the node has completed."""
+    with urlopen(f"{place.address}metrics", timeout=STALL_S) as answer:
+        lines = answer.read().decode().splitlines()
+    attempts = [line for line in lines if line.startswith(ATTEMPTS.name)]
+    return sum(float(line.split()[-1]) for line in attempts if '"completed"' in line)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -162,7 +187,7 @@ def _parser() -> argparse.ArgumentParser:
         description="One node is started on this machine and removed afterwards.",
     )
     add = parser.add_argument
-    add("--records", type=int, default=200_000, help="how many (200000)")
+    add("--records", type=int, default=100_000, help="how many (100000)")
     add("--size", type=int, default=128, help="bytes of a payload (128)")
     add("--keys", action="store_true", help="idempotency keys, which scatter the records")
     add("--partitions", type=int, default=PARTITIONS, help=f"of the node ({PARTITIONS})")

@@ -36,6 +36,10 @@ QUEUE_AGE: Final = _INVOCATIONS.gauge(
     "Longest time for which an invocation in the queue has waited.",
     "rpc_service",
 )
+INGESTION_BACKLOG: Final = _INVOCATIONS.gauge(
+    "restate_ingestion_backlog_records",
+    "Ingested records that are durable, and wait to become invocations.",
+)
 INVOCATIONS_PAUSED: Final = _INVOCATIONS.gauge(
     "restate_invocations_paused",
     "Invocations that are paused until an operator resumes them.",

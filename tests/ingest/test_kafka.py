@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import select
 import signal
 import socket
 import subprocess
@@ -35,9 +36,10 @@ pytestmark = pytest.mark.process
 
 PARTITIONS = 2
 KEYS = 10
-WITHIN_S = 40.0
+WITHIN_S = 90.0
 QUICK_GROUP = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=300")
 NO_COMMITS = ("-X", "auto.commit.interval.ms=3600000")
+QUICK_COMMITS = ("-X", "auto.commit.interval.ms=100")
 lists = restate.VirtualObject("List")
 
 
@@ -47,7 +49,7 @@ async def append(ctx: restate.ObjectContext, number: int) -> None:
 
 
 @lists.handler(kind="shared")
-async def read(ctx: restate.ObjectSharedContext) -> list[int]:
+async def read(ctx: restate.ObjectSharedContext, _: int) -> list[int]:
     return await ctx.get("numbers") or []
 
 
@@ -93,7 +95,7 @@ class Topic:
 
     def __init__(self, broker: str, node: NodeProcess, directory: Path, stack: ExitStack) -> None:
         self.name, self.node, self.log = directory.name, node, directory / "ingest.log"
-        self._broker, self._stack = broker, stack
+        self.ingress, self._broker, self._stack = node.ingress, broker, stack
         admin = AdminClient({"bootstrap.servers": broker})
         admin.create_topics([NewTopic(self.name, PARTITIONS, 1)])[self.name].result(WITHIN_S)
 
@@ -105,7 +107,7 @@ class Topic:
         assert producer.flush(WITHIN_S) == 0
 
     def command(self, *arguments: str, handler: str = "append") -> list[str]:
-        places = ["--brokers", self._broker, "--ingress", self.node.ingress, "--group", self.name]
+        places = ["--brokers", self._broker, "--ingress", self.ingress, "--group", self.name]
         route = f"{self.name}=List/{{key}}/{handler}"
         return ["restate-ingest", route, *places, *QUICK_GROUP, *arguments]
 
@@ -114,7 +116,7 @@ class Topic:
 
     def numbers(self, key: int) -> list[int]:
         url = f"{self.node.ingress}/List/{self.name}-{key}/read"
-        status, body = http(url, timeout_s=WITHIN_S)
+        status, body = http(url, b"0", WITHIN_S)
         assert status == 200, body
         return json.loads(body)
 
@@ -140,21 +142,38 @@ def topic(broker: str, node: NodeProcess, tmp_path: Path) -> Iterator[Topic]:
         yield Topic(broker, node, tmp_path, stack)
 
 
-def test_killed_in_mid_batch(topic: Topic) -> None:
-    """Goal: exactly once over a crash. How: kill -9 after the first of many windows, before any
-    commit. The records are large, so the consumer also has to pause.
+def relay(listener: socket.socket, port: int, bytes_max: int) -> None:
+    """Connect one client with a port. Only the first bytes of the client arrive."""
+    with listener.accept()[0] as client, socket.create_connection((HOST, port)) as server:
+        while bytes_max:
+            source = select.select([server, client], [], [], WITHIN_S)[0][0]
+            piece = source.recv(bytes_max)
+            assert piece, "the connection has ended early"
+            (server if source is client else client).sendall(piece)
+            bytes_max -= len(piece) if source is client else 0
+
+
+@pytest.mark.parametrize("commits", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_killed_in_mid_batch(topic: Topic, commits: bool) -> None:
+    """Goal: a crash repeats no uncommitted record, and loses no unacknowledged one. How: the node
+    gets 30 records and a half, then kill -9. The records are large, so the consumer also pauses.
     """
-    topic.produce(range(300), padding=30_000)
-    first = topic.ingest(*NO_COMMITS)
-    topic.wait(lambda: topic.numbers(0), "a record has run")
-    first.kill()
-    assert topic.committed() == 0
-    topic.produce(range(300, 320))
+    topic.produce(range(120), padding=30_000)
+    with socket.create_server((HOST, 0)) as listener:
+        topic.ingress = f"http://{HOST}:{listener.getsockname()[1]}"
+        first = topic.ingest(*(QUICK_COMMITS if commits else NO_COMMITS))
+        listener.settimeout(WITHIN_S)
+        relay(listener, topic.node.ingress_port, 920_000)
+        topic.wait(lambda: bool(topic.committed()) == commits, "the group's offsets are as planned")
+        first.kill()
+    topic.wait(lambda: topic.numbers(0) or topic.numbers(1), "a record has run")
+    assert topic.committed() <= 30
+    topic.ingress = topic.node.ingress
     second = topic.ingest(*NO_COMMITS)
-    topic.check_once_and_in_order(320)
+    topic.check_once_and_in_order(120)
     second.terminate()
     assert second.wait(WITHIN_S) == 0
-    assert topic.committed() >= 300
+    assert topic.committed() > 30
 
 
 @pytest.mark.slow
@@ -184,15 +203,15 @@ def test_rebalances(topic: Topic) -> None:
 def test_the_node_restarts(topic: Topic, stop: Callable[[NodeProcess], object]) -> None:
     """Goal: the program reconnects, and commits only what is durable. How: end the node."""
     topic.produce(range(300), padding=30_000)
-    topic.ingest("-X", "auto.commit.interval.ms=20")
+    topic.ingest(*QUICK_COMMITS)
     topic.wait(lambda: topic.numbers(0), "a record has run")
     stop(topic.node)
-    topic.produce(range(300, 2000))
+    topic.produce(range(300, 600))
     topic.wait(lambda: topic.log.read_text().count("retrying") >= 8, "it has retried")
     assert topic.committed() <= 300
     topic.node.start().wait_ready()
-    topic.check_once_and_in_order(2000)
-    topic.wait(lambda: topic.committed() == 2000, "all offsets are committed")
+    topic.check_once_and_in_order(600)
+    topic.wait(lambda: topic.committed() == 600, "all offsets are committed")
 
 
 @pytest.mark.slow

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+
 import pytest
 
-from restate_node.ingest.__main__ import main
+from restate_node.ingest.__main__ import _parser, main
 from restate_node.ingest.routes import BadRecord, Route
+from tests.tidy.sources import ROOT
 
 
 @pytest.mark.parametrize(
@@ -52,3 +56,12 @@ def test_bad_arguments(arguments: str, text: str, capsys: pytest.CaptureFixture[
     with pytest.raises(SystemExit, match="2"):
         main(["--brokers", "", "--group", "g", *arguments.split()])
     assert text in capsys.readouterr().err.splitlines()[-1]
+
+
+def test_the_manual_fits_the_program() -> None:
+    """Goal: the page does not drift. How: parse its command, and compare the options."""
+    page = (ROOT / "docs" / "ingestion.md").read_text("utf-8")
+    (command,) = re.findall(r"^restate-ingest (.*)", page, re.MULTILINE)
+    assert _parser().parse_args(shlex.split(command)).routes[0].key == "{key}"
+    shown, known = (set(re.findall(r"--\w[\w-]+", t)) for t in (page, _parser().format_help()))
+    assert shown == known - {"--help", "--version"}

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from restate_node.protocol.lag import Lag
+from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_groups import Group, Order, members
 from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.roles.worker.context import WorkerContext
@@ -59,6 +60,8 @@ class PartitionMetrics:
         yield from self._progress(lives, len(processors))
         yield from self._slots(leaders)
         yield from self._queues(leaders)
+        with suppress(StoreError):  # the processor reports it
+            yield metrics.INGESTION_BACKLOG, sum(waiting_calls(life.store) for life in leaders)
 
     def _progress(self, lives: Mapping[PartitionId, ProcessorLife], replicas: int) -> Readings:
         clock, lags, ages = self._context.clock, list[float](), list[float]()
