@@ -20,7 +20,7 @@ OPEN_ROWS: Final = 4
 COLUMNS, WIDTH, HEIGHT = 2, 12, 8
 SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
 CHOSEN: Final = 'cluster_name="$cluster", node_name=~"$node"'
-DETAILS: Final = frozenset({"cf", "partition_id", "rpc_type", "transient"})
+DETAILS: Final = frozenset({"cf", "leader", "partition_id", "rpc_type", "transient"})
 """Labels that get no lines of their own."""
 
 

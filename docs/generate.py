@@ -22,6 +22,7 @@ from typer.main import get_command
 from restate_node.ctl.app import build_app
 from restate_node.node.config.values import render
 from restate_node.runtime.meters import NAMES_MAX, OTHER
+from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker
 from restate_node.types.metrics import TOPICS
@@ -53,8 +54,9 @@ METRICS_HEAD: Final = f"""# Metrics
 - Each series has the labels `cluster_name` and `node_name`. Most begin with their first event.
 - Only leaders count invocations and attempts, so the sum over all nodes is that of the cluster.
 - A summary has `_count` and `_sum` since the start of the node. Its quantiles 0.5, 0.9, 0.99 and
-  1.0 cover the last 60 to 75 s, are at most 5 % too high, and are 0 without events. The summaries
-  of RocksDB have no quantiles.
+  1.0 cover the last 60 to 75 s, are at most 5 % too high, and are 0 without events. Above
+  {PENDING_MAX // WINDOW_S} events a second, the first three come from a sample of one in {STRIDE}.
+  The summaries of RocksDB have no quantiles.
 - A node has labels for its first {NAMES_MAX} services and {NAMES_MAX} handlers. Further ones count
   as `{OTHER}`.
 - `db="db"` is the sum of all partition stores of a node."""

@@ -2,7 +2,7 @@
 
     observe ─▶ list ─ when full, or read ─▶ buckets of the newest window ─ age ─▶ older windows
 
-`observe` only appends, because every call passes through it a dozen times. The summaries of
+`observe` only appends, because every call passes through it several times. The summaries of
 prometheus_client take a lock for each value, and have no quantiles.
 """
 
@@ -19,7 +19,11 @@ from restate_node.types.metric import QUANTILES
 WINDOW_S: Final = 15
 WINDOWS: Final = 5
 """The newest is incomplete, so quantiles cover at least a minute."""
-PENDING_MAX: Final = 512
+PENDING_MAX: Final = 2100
+STRIDE: Final = 7
+"""Of a full list, only every seventh value goes into a bucket, because sorting is the main cost.
+Count, sum and maximum stay exact.
+"""
 _BOUNDS: Final = (0.0, *(1e-6 * 1.05**step for step in range(640)), math.inf)
 """Upper bounds of the buckets, from a microsecond to a year. A quantile is at most 5 % too high."""
 
@@ -42,14 +46,14 @@ class _Window:
         self.buckets: dict[float, int] = {}
         self.highest = 0.0
 
-    def add(self, ordered: list[float]) -> None:
-        start = 0
+    def add(self, values: list[float], stride: int) -> None:
+        ordered, start = sorted(values[::stride]), 0
         while start < len(ordered):
             bound = _BOUNDS[bisect_left(_BOUNDS, ordered[start])]
             end = bisect_right(ordered, bound, start)
-            self.buckets[bound] = self.buckets.get(bound, 0) + end - start
+            self.buckets[bound] = self.buckets.get(bound, 0) + (end - start) * stride
             start = end
-        self.highest = max([self.highest, *ordered[-1:]])
+        self.highest = max(self.highest, max(values, default=0.0))
 
 
 class Summary:
@@ -67,7 +71,7 @@ class Summary:
         """Add a value, which MUST NOT be negative."""
         self._pending.append(value)
         if len(self._pending) >= PENDING_MAX:
-            self._settle()
+            self._settle(STRIDE)
 
     def age(self) -> None:
         """Begin a window, and drop the oldest."""
@@ -81,11 +85,12 @@ class Summary:
         bounds, counts = zip(*(buckets or [(0.0, 0)]), strict=True)
         ranks = list(accumulate(counts))
         highest = max(window.highest for window in self._windows)
-        found = (bounds[bisect_left(ranks, quantile * ranks[-1])] for quantile in QUANTILES)
-        return Distribution(self._events, self._total, tuple(min(one, highest) for one in found))
+        lower = (bounds[bisect_left(ranks, quantile * ranks[-1])] for quantile in QUANTILES[:-1])
+        quantiles = (*(min(bound, highest) for bound in lower), highest)
+        return Distribution(self._events, self._total, quantiles)
 
-    def _settle(self) -> None:
+    def _settle(self, stride: int = 1) -> None:
         self._events += len(self._pending)
         self._total += sum(self._pending)
-        self._windows[-1].add(sorted(self._pending))
+        self._windows[-1].add(self._pending, stride)
         self._pending.clear()

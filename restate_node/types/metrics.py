@@ -183,8 +183,9 @@ LAG_SECONDS: Final = _PARTITIONS.gauge(
 )
 APPLY_DURATION: Final = _PARTITIONS.summary(
     "restate_partition_apply_command_duration_seconds",
-    "Time to decode and apply one record.",
+    "Time to decode and apply one record. `leader` is 1 on the leader, and 0 on followers.",
     "command",
+    "leader",
 )
 OUTBOX_MESSAGES: Final = _PARTITIONS.counter(
     "restate_partition_shuffle_message_total",

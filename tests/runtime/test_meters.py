@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from restate_node.runtime.meters import NAMES_MAX, OTHER, Meters
-from restate_node.runtime.summary import WINDOWS, Summary
+from restate_node.runtime.summary import PENDING_MAX, WINDOWS, Summary
 from restate_node.types.metric import QUANTILES
 
 
@@ -26,6 +26,14 @@ def test_quantiles_are_at_most_five_percent_too_high(events: int) -> None:
     for quantile, found in zip(QUANTILES, read.quantiles, strict=True):
         exact = sorted(values)[math.ceil(quantile * events) - 1]
         assert exact <= found <= min(exact * 1.05, max(values))
+
+
+def test_a_busy_series_keeps_its_proportions_and_its_maximum() -> None:
+    """Goal: sampling hides no spike. Method: full lists with one spike, then some slow values."""
+    summary, values = Summary(), [1.0, 99.0, *[1.0] * 10 * PENDING_MAX, *[5.0] * 1000]
+    for value in values:
+        summary.observe(value)
+    assert summary.read() == (len(values), sum(values), pytest.approx((1, 1, 5, 99), rel=0.05))
 
 
 @pytest.mark.parametrize("value", [0.0, 1e-9, 3.0, 1e12])

@@ -25,6 +25,9 @@ class InvocationObserver:
         self._clock = clock
         self._counts = self._meters.counts
         self._durations = self._meters.summaries[metrics.ATTEMPT_DURATION]
+        self._started = metrics.ATTEMPTS, "started", partition
+        self._completed = metrics.ATTEMPTS, "completed", partition
+        self._suspended = metrics.ATTEMPTS, "suspended", partition
         # Prometheus sees no increase in the first value of a series, so these begin with 0.
         self._counts[metrics.OUTBOX_MESSAGES, partition] += 0
         for transient in ("true", "false"):
@@ -32,15 +35,14 @@ class InvocationObserver:
 
     def attempt_began(self) -> float:
         """Returns the time for `attempt_ended`."""
-        self._counts[metrics.ATTEMPTS, "started", self._partition] += 1
+        self._counts[self._started] += 1
         return self._clock.monotonic()
 
     def attempt_ended(self, began_s: float, end: RunEnd | None) -> None:
         """Without an end, the attempt has failed or was stopped."""
         self._durations.observe(self._clock.monotonic() - began_s)
         if end is not None:
-            status = "suspended" if isinstance(end, Suspended) else "completed"
-            self._counts[metrics.ATTEMPTS, status, self._partition] += 1
+            self._counts[self._suspended if type(end) is Suspended else self._completed] += 1
 
     def attempt_failed(self, *, is_retried: bool) -> None:
         """The retry policy has decided."""
@@ -55,10 +57,12 @@ class InvocationObserver:
         if (record := effect.record) is None:
             return
         service, handler = self._meters.handler(record.target.service, record.target.handler)
-        took_ms = record.modified_at_ms - max(record.created_at_ms, record.start_at_ms or 0)
+        took_ms = record.modified_at_ms - record.created_at_ms
+        if record.start_at_ms:
+            took_ms = min(took_ms, record.modified_at_ms - record.start_at_ms)
         durations = self._meters.summaries[metrics.INVOCATION_DURATION, service, handler]
         durations.observe(took_ms / 1000 if took_ms > 0 else 0.0)
-        if isinstance(effect.outcome, Failure):
+        if type(effect.outcome) is Failure:
             self._counts[metrics.INVOCATIONS_FAILED, service, handler] += 1
         if self.spans is not None:
             self.spans.ended(effect.invocation, record, effect.outcome)

@@ -81,7 +81,7 @@ class ProcessorLife:
         self.store = store
         self._context = context
         self.duty = LeaderDuty(partition, store, context, asked_to_lead)
-        self.replay = Replay(partition, store, context, self._applied)
+        self.replay = Replay(partition, store, context, self._applied, self._is_leader)
         self.trims = TrimQueue()
         recorded = tables.read_durable_point(store, partition.id)
         if recorded is not None:
@@ -111,9 +111,11 @@ class ProcessorLife:
                 self.trims.note(effect.point, effect.unix_ms)
         self.duty.applied(effects)
 
+    def _is_leader(self) -> bool:
+        return self.duty.leadership.is_leader
+
     def _is_active_leader(self) -> bool:
-        is_active = self.replay.status is ReplayStatus.ACTIVE
-        return is_active and self.duty.leadership.is_leader
+        return self.replay.status is ReplayStatus.ACTIVE and self._is_leader()
 
 
 class PartitionProcessor:

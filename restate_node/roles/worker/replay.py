@@ -60,12 +60,14 @@ class Replay:
         store: PartitionStore,
         context: WorkerContext,
         on_effects: Callable[[list[Effect]], None],
+        is_leader: Callable[[], bool],
     ) -> None:
         """`on_effects` is called after each transaction that had any."""
         self._partition = partition
         self._store = store
         self._context = context
         self._on_effects = on_effects
+        self._is_leader = is_leader
         self._began_at = store.applied
         self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
         self._flush_early = asyncio.Event()
@@ -138,7 +140,7 @@ class Replay:
         effects: list[Effect] = []
         clock, first = self._context.clock, self._store.applied + 1
         now_s, summaries = clock.monotonic(), self._context.services.meters.summaries
-        due_s = now_s + SLICE_S_MAX
+        due_s, leader = now_s + SLICE_S_MAX, int(self._is_leader())
         for lsn, record in enumerate(part, first):
             if now_s > due_s:
                 return lsn - first, effects
@@ -148,7 +150,7 @@ class Replay:
             raise_format(self._partition.id, format_of_record(record), transaction)
             effects += apply(self._partition, journal_codec, Lsn(lsn), envelope, transaction)
             began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
-            summaries[metrics.APPLY_DURATION, command].observe(now_s - began_s)
+            summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
         return len(part), effects
 
     def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:

@@ -16,6 +16,5 @@ class RealClock:
         """Milliseconds since 1970; jumps when an operator or a time service sets the clock."""
         return time.time_ns() // 1_000_000
 
-    def monotonic(self) -> float:
-        """Seconds since the machine was started; the clock of the event loop too."""
-        return time.monotonic()
+    monotonic = staticmethod(time.monotonic)
+    """Seconds since the machine was started; the clock of the event loop too."""

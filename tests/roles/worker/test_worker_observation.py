@@ -10,6 +10,8 @@ from invocation_playground import Playground, becomes, column, ended, now_ms, su
 from msgspec.structs import replace
 from worker_world import P0, Worker, World, run
 
+from restate_node.cluster.rule_store import RuleStore
+from restate_node.protocol.rule_book import NewLimits, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
 from restate_node.runtime.tracing import Step
 from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles
@@ -17,6 +19,7 @@ from restate_node.types import metrics
 from restate_node.types.invocation_messages import Control, ControlInvocation
 from restate_node.types.invocations import Header
 from restate_node.types.options import InvokerOptions, WorkerOptions
+from restate_node.types.rules import Rate, SyncRules
 from restate_node.types.trace_context import InvocationTrace, SpanContext
 
 CLIENT = SpanContext("ab" * 16, "cd" * 8)
@@ -55,6 +58,11 @@ def read(worker: Worker) -> dict[Any, Any]:
     return state | meters.counts | {key: one.read() for key, one in meters.summaries.items()}
 
 
+def queue(worker: Worker, service: str) -> list[int]:
+    """Its length, and its age in seconds."""
+    return [round(read(worker)[one, service]) for one in (metrics.QUEUE_LENGTH, metrics.QUEUE_AGE)]
+
+
 def test_only_the_leader_counts_an_invocation() -> None:
     """Goal: sums over nodes are right. Method: a retry, a suspension and a repeated submission."""
 
@@ -70,6 +78,8 @@ def test_only_the_leader_counts_an_invocation() -> None:
         latency = metrics.INVOCATION_DURATION, "A", "work"
         assert found[latency][:2] == (1, pytest.approx(10, abs=1))
         assert latency not in read(follower)
+        assert (metrics.APPLY_DURATION, "Invoke", 1) in found
+        assert (metrics.APPLY_DURATION, "Invoke", 0) in read(follower)
 
     run(main)
 
@@ -83,16 +93,31 @@ def test_queues_have_a_length_and_an_age() -> None:
         for call in calls:
             await submit(leader, call, wait=False)
             await asyncio.sleep(1)
-
-        def queues() -> list[int]:
-            both = metrics.QUEUE_LENGTH, metrics.QUEUE_AGE
-            return [round(read(leader)[one, name]) for name in ("Counter", "A") for one in both]
-
-        assert queues() == [2, 3, 1, 1]
+        assert (queue(leader, "Counter"), queue(leader, "A")) == ([2, 3], [1, 1])
         await asyncio.sleep(40)
-        assert queues() == [0, 0, 0, 0]
+        assert queue(leader, "Counter") == queue(leader, "A") == [0, 0]
 
     run(main, options=WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=1)))
+
+
+@pytest.mark.parametrize("limits", [NewLimits(concurrency=1), NewLimits(rate=Rate(6, "minute"))])
+def test_calls_that_wait_for_a_limit_are_in_the_queue(limits: NewLimits) -> None:
+    """Goal: flow control shows in the metrics. Method: three keys, and a start every 10 s."""
+
+    async def main(world: World) -> None:
+        play, leader, _ = await began(world)
+        rules = [PutRule("*", limits)]
+        book, _ = await RuleStore(world.metadata).change(lambda old: put_rules(old, rules, 0))
+        await leader.ask(SyncRules(P0, book.version))
+        for key in "abc":
+            call = play.call("Counter", "hold")
+            target = replace(call.target, key=key, scope="s")
+            await submit(leader, replace(call, target=target), wait=False)
+        for expected in ([2, 8], [1, 16], [0, 0]):
+            await asyncio.sleep(8)
+            assert queue(leader, "Counter") == expected
+
+    run(main)
 
 
 def test_a_snapshot_ends_the_lag_and_begins_to_age() -> None:
@@ -131,7 +156,8 @@ def test_a_trace_continues_on_the_next_leader(is_stored: bool) -> None:
         start, failed, suspended, last, end = (s for s in tracer.spans if s.invocation == call.id)
         assert (start.step, start.cause, end.step) == (Step.START, CLIENT, Step.END)
         assert {span.cause for span in (failed, suspended, last, end)} == {start.context}
-        assert "not yet" in failed.error and last.is_ok and end.is_ok
+        assert failed.error == "transient failure"
+        assert "not yet" in failed.attributes["error.message"] and last.is_ok and end.is_ok
         assert suspended.events[-1].name.endswith(".suspended")
         _, sent, called = (span for span in tracer.spans if span.step is Step.START)
         assert (sent.cause, called.cause) == (suspended.context, last.context)

@@ -72,8 +72,9 @@ class AttemptSpan:
         span, tracer = self._span, self._services.tracer
         assert tracer is not None, "only a node with a tracer makes spans"
         if failure is not None:
-            span.error = _SECRETS.sub("", failure.message)
-            told = {"exception.type": failure.error_code.value, "exception.message": span.error}
+            span.error, reason = "transient failure", _SECRETS.sub("", failure.message)
+            span.attributes = {**span.attributes, "error.message": reason}
+            told = {"exception.type": failure.error_code.value, "exception.message": reason}
             self._note("exception", told)
         span.ended_ms, span.events = self._clock.unix_ms(), self._events
         tracer.export(span)
