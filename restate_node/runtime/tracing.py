@@ -59,6 +59,11 @@ class Span:
 class Tracer(Protocol):
     """Chooses traces, and takes their spans."""
 
+    @property
+    def is_paused(self) -> bool:
+        """The receiver fails, and spans would be dropped. Callers act as without a tracer."""
+        ...
+
     def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
         """Whether to record a trace that begins here or arrives from a client."""
         ...

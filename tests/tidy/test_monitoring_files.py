@@ -65,3 +65,14 @@ def test_the_dashboard_shows_every_metric() -> None:
     queries = [panel["targets"][0]["expr"].replace("$__rate_interval", "1m") for panel in panels]
     shown = [name for query in queries for name in metrics_of(query)]
     assert sorted([*shown, *(one.name for one in metrics.FORMER.metrics)]) == sorted(DECLARED)
+
+
+def test_names_of_the_former_release_stay() -> None:
+    """Goal: dashboards for 0.1.0 keep working. How: its names are still declared."""
+    names = """uptime_seconds metadata_version failure_detector_nodes bifrost_logs log_server_ready
+    bifrost_sequencer_committed_records_total num_partitions num_active_partitions
+    num_active_partition_leaders partition_store_num_open partition_applied_lsn
+    partition_applied_lsn_lag"""
+    raft = "term applied_lsn committed_lsn first_index last_index leader_id snapshot_size_bytes"
+    former = [*names.split(), *(f"metadata_server_replicated_{name}" for name in raft.split())]
+    assert {f"restate_{name}" for name in former} <= DECLARED.keys()

@@ -24,7 +24,7 @@ class RequestSpans:
 
     def traced(self, call: Invocation, client: tuple[str, int] | None) -> Invocation:
         """Export the span, and return the call with its place in the trace."""
-        if self.cluster_format() < Format.SECOND:
+        if self.tracer.is_paused or self.cluster_format() < Format.SECOND:
             return call
         parent = parse_span_context({header.name: header.value for header in call.headers})
         own, at_ms = enter_trace(self.tracer, parent, self.rng.getrandbits(128)), call.created_at_ms

@@ -64,5 +64,5 @@ class InvocationObserver:
         durations.observe(took_ms / 1000 if took_ms > 0 else 0.0)
         if type(effect.outcome) is Failure:
             self._counts[metrics.INVOCATIONS_FAILED, service, handler] += 1
-        if self.spans is not None:
+        if self.spans is not None and not self.spans.is_paused:
             self.spans.ended(effect.invocation, record, effect.outcome)

@@ -11,6 +11,7 @@ class SimTracer:
 
     def __init__(self) -> None:
         self.spans: list[Span] = []
+        self.is_paused = False
 
     def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
         return parent is None or parent.is_sampled

@@ -180,6 +180,20 @@ def test_callees_of_an_unsampled_call_have_no_spans() -> None:
     run(main)
 
 
+def test_a_paused_tracer_gets_no_spans() -> None:
+    """Goal: an unreachable receiver costs no work. Method: a call during a pause, and one after."""
+
+    async def main(world: World) -> None:
+        tracer = world.tracer = SimTracer()
+        play, leader, _ = await began(world)
+        for is_paused, expected in ((True, 0), (False, 3)):
+            tracer.is_paused = is_paused
+            await submit(leader, replace(play.call("A", "sent"), trace=InvocationTrace(CLIENT)))
+            assert len(tracer.spans) == expected
+
+    run(main)
+
+
 def test_a_killed_invocation_has_one_start_and_an_end() -> None:
     """Goal: no span lacks its parent. Method: kill a waiting and a running invocation."""
 

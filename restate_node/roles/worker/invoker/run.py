@@ -146,7 +146,8 @@ class InvocationRun:
         try:
             while True:
                 spans = self._observer.spans
-                result = await (self._try() if spans is None else self._try_in_span(spans))
+                is_plain = spans is None or spans.is_paused
+                result = await (self._try() if is_plain else self._try_in_span(spans))
                 if isinstance(result, Reported):
                     return
                 if self._end_after(result):

@@ -45,6 +45,11 @@ class InvocationSpans:
         self._begun = OrderedDict[RawInvocationId, InvocationTrace]()
         """The latest invocations whose start span needs no export any more."""
 
+    @property
+    def is_paused(self) -> bool:
+        """See `Tracer`."""
+        return self._tracer.is_paused
+
     def attempt(self, invocation: RawInvocationId, record: InvocationRecord) -> AttemptSpan:
         """Begin the span of an attempt."""
         span = self._child(Step.ATTEMPT, invocation, record)

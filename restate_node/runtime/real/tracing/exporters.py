@@ -1,7 +1,7 @@
 """Sends batches of spans to the receiver, on the thread of OpenTelemetry's batch processor.
 
 The library logs each retry and each dropped span. Here its lines only give the reason for one
-warning a minute. After a failure the node drops spans for a while, before they cost anything.
+warning a minute. While exports fail, the node makes only a few spans.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from restate_node.types.tracing_options import OtlpProtocol
 logger = structlog.get_logger(__name__)
 
 WARNING_INTERVAL_S: Final = 60.0
-PAUSE_S: Final = 10.0
+PROBE_SPANS_MAX: Final = 64
 JSON_TIMEOUT_S: Final = 10.0
 REASON_CHARACTERS_MAX: Final = 300
 _IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
@@ -50,32 +50,29 @@ class Warnings(logging.Handler):
             logger.warning("traces may be incomplete", reason=reason)
 
 
-class PausingExporter(SpanExporter):
-    """An exporter that drops all spans for `PAUSE_S` after a batch has failed."""
+class ProbingExporter(SpanExporter):
+    """After a failed export, it admits only enough spans to try the receiver again."""
 
-    def __init__(self, protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> None:
-        self._exporter = _exporter(protocol, url, headers)
-        self._failed_s = -math.inf
-
-    @property
-    def is_paused(self) -> bool:
-        return monotonic() - self._failed_s < PAUSE_S
+    def __init__(self, exporter: SpanExporter) -> None:
+        self._exporter = exporter
+        self.room = math.inf
+        """Spans that it still admits. The loop counts down without a lock and may overwrite a new
+        value. Its span then causes another export, which sets the value again.
+        """
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
         result = SpanExportResult.FAILURE
-        if not self.is_paused:
-            try:
-                result = self._exporter.export(spans)
-            finally:
-                if result is SpanExportResult.FAILURE:
-                    self._failed_s = monotonic()
+        try:
+            result = self._exporter.export(spans)
+        finally:
+            self.room = math.inf if result is SpanExportResult.SUCCESS else PROBE_SPANS_MAX
         return result
 
     def shutdown(self) -> None:
         self._exporter.shutdown()
 
 
-def _exporter(protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> SpanExporter:
+def exporter_for(protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> SpanExporter:
     """Each exporter loads a large client library, so only the chosen one is imported."""
     match protocol:
         case OtlpProtocol.GRPC:

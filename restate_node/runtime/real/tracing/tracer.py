@@ -16,7 +16,7 @@ from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 
 from restate_node import __version__
 from restate_node.runtime.real.threads import finish_in_thread
-from restate_node.runtime.real.tracing.exporters import PausingExporter, Warnings
+from restate_node.runtime.real.tracing.exporters import ProbingExporter, Warnings, exporter_for
 from restate_node.runtime.tracing import Attributes, Span, Step
 from restate_node.types.invocations import id_text
 from restate_node.types.trace_context import SpanContext
@@ -47,8 +47,12 @@ class OtlpTracer:
         self._resource = Resource(own).merge(OTELResourceDetector().detect())
         self._sampler = TracerProvider(resource=self._resource, shutdown_on_exit=False).sampler
         headers = {name.lower(): value for name, value in options.headers or ()}
-        self._exporter = PausingExporter(*receiver, headers)
+        self._exporter = ProbingExporter(exporter_for(*receiver, headers))
         self._batches = BatchSpanProcessor(self._exporter)
+
+    @property
+    def is_paused(self) -> bool:
+        return self._exporter.room <= 0
 
     def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
         remote = api.INVALID_SPAN if parent is None else api.NonRecordingSpan(_context(parent))
@@ -56,7 +60,8 @@ class OtlpTracer:
         return result.decision.is_sampled()
 
     def export(self, span: Span) -> None:
-        if span.context.is_sampled and not self._exporter.is_paused:
+        if span.context.is_sampled and not self.is_paused:
+            self._exporter.room -= 1
             self._batches.on_end(_readable(span, self._resource))
 
     async def close(self) -> None:
