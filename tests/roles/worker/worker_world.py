@@ -50,6 +50,7 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
+from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 from restate_node.types.offsets import LogTail, Lsn, TailState
 from restate_node.types.options import WorkerOptions
@@ -265,7 +266,14 @@ class MemoryMetadata:
     """The part of `MetadataClient` that workers use."""
 
     values: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    versions: dict[str, Version] = field(default_factory=dict[str, Version])
     unavailable: bool = False
+
+    async def get_version(self, key: str) -> Version | None:
+        return self.versions.get(key)
+
+    async def get(self, key: str) -> VersionedValue | None:
+        return VersionedValue(self.versions[key], self.values[key]) if key in self.values else None
 
     async def update(self, key: str, edit: Callable[[bytes | None], bytes | None]) -> bytes | None:
         await asyncio.sleep(0.003)
@@ -273,7 +281,7 @@ class MemoryMetadata:
             raise MetadataUnavailable("no metadata servers", maybe_executed=False)
         blob = edit(self.values.get(key))
         if blob is not None:
-            self.values[key] = blob
+            self.values[key], self.versions[key] = blob, Version(self.versions.get(key, 0) + 1)
         return self.values.get(key)
 
     def epoch(self, partition: PartitionId) -> EpochMetadata:

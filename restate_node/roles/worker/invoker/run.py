@@ -146,8 +146,10 @@ class InvocationRun:
         try:
             while True:
                 spans = self._observer.spans
-                is_plain = spans is None or spans.is_paused
-                result = await (self._try() if is_plain else self._try_in_span(spans))
+                if spans is None or spans.is_paused:
+                    result = await self._try()
+                else:
+                    result = await self._try_in_span(spans)
                 if isinstance(result, Reported):
                     return
                 if self._end_after(result):
