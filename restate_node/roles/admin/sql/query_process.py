@@ -22,8 +22,10 @@ from restate_node.roles.admin.sql.errors import QueryFailed
 from restate_node.roles.admin.sql.query_child import Portion, Query, QueryDone, RowsWanted, ToNode
 from restate_node.roles.admin.sql.sources import Restriction
 
-IDLE_MAX: Final = 1
-"""The number of idle processes that wait for the next query."""
+SPARE_S: Final = 10.0
+"""One idle process always waits for the next query. Others wait this long, because web pages send
+several queries at once, every few seconds.
+"""
 _PROGRAM: Final = "restate_node.roles.admin.sql.query_child"
 
 _FRUGAL: Final = {"ARROW_DEFAULT_MEMORY_POOL": "system", "TOKIO_WORKER_THREADS": "2"}
@@ -138,6 +140,7 @@ class _Scan(threading.Thread):
 # ---------------------------------------------------------------- those that are idle
 
 _idle: list[QueryProcess] = []
+_spare_timers: dict[QueryProcess, threading.Timer] = {}
 _idle_lock = threading.Lock()
 
 
@@ -146,18 +149,32 @@ def take_process() -> QueryProcess:
     with _idle_lock:
         while _idle:
             process = _idle.pop()
+            if timer := _spare_timers.pop(process, None):
+                timer.cancel()
             if process.is_alive:
                 return process
             process.close()
     return QueryProcess()
 
 
-def give_back(process: QueryProcess) -> None:
+def give_back(process: QueryProcess, spare_s: float = SPARE_S) -> None:
     """Keep the process for the next query if it is idle. Otherwise end it."""
+    if not process.is_idle:
+        process.close()
+        return
     with _idle_lock:
-        if process.is_idle and len(_idle) < IDLE_MAX:
-            _idle.append(process)
-            return
+        for spare in set(_idle).difference(_spare_timers):
+            timer = _spare_timers[spare] = threading.Timer(spare_s, _end_spare, [spare])
+            timer.daemon = True
+            timer.start()
+        _idle.append(process)
+
+
+def _end_spare(process: QueryProcess) -> None:
+    with _idle_lock:
+        if _spare_timers.pop(process, None) is None:
+            return  # A query has just taken it.
+        _idle.remove(process)
     process.close()
 
 
