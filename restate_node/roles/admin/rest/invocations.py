@@ -4,6 +4,7 @@ PATCH  /invocations/{id}/cancel|kill|pause|purge|purge-journal
 PATCH  /invocations/{id}/resume[?deployment=latest|keep|dp_1…]
 PATCH  /invocations/{id}/restart-as-new[?from=3][&deployment=latest|keep|dp_1…]
 DELETE /invocations/{id}?mode=cancel|kill|purge      the old form: always 202
+POST   /internal/invocations_batch_operations/{action}   many at once, for Restate's web UI
 
 200 done    202 will be done    404 unknown    409 not in that state    410 its input is gone
 422 not possible for such a one    425 not begun yet    503 no leader answered: try again
@@ -14,10 +15,11 @@ possible.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 from starlette.requests import Request
@@ -25,7 +27,7 @@ from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
+from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.runtime.watch import Watch
 from restate_node.types.attempts import PROTOCOL_VERSION_MAX
@@ -34,11 +36,18 @@ from restate_node.types.invocations import RawInvocationId, id_text, parse_id_te
 from restate_node.types.schema import Deployment, Schema
 from restate_node.types.textual_ids import IdKind, parse_id
 
+_Options: TypeAlias = Mapping[str, str]
+
 
 class Restarted(msgspec.Struct):
     """Names the invocation that a restart has created."""
 
     new_invocation_id: str
+
+
+class _Batch(msgspec.Struct):
+    invocation_ids: list[str]
+    deployment: str | None = None
 
 
 class _Action(NamedTuple):
@@ -66,6 +75,8 @@ _ACTIONS: Final = {
         (_FROM, _WHERE),
     ),
 }
+_BATCH_IDS_MAX: Final = 1000
+_BATCH_IN_FLIGHT_MAX: Final = 32
 _KEEP: Final = "keep"
 _LATEST: Final = "latest"
 _INDEX_MAX: Final = (1 << 32) - 1
@@ -121,6 +132,11 @@ class Invocations:
             )
             for verb, action in _ACTIONS.items()
         ]
+        many = "/internal/invocations_batch_operations"
+        actions += [
+            AdminPath("POST", f"{many}/{verb}", partial(self._act_on_many, action.control), verb)
+            for verb, action in _ACTIONS.items()
+        ]
         mode = Parameter("mode", Literal["cancel", "kill", "purge"], "The default is cancel")
         return [
             *actions,
@@ -137,22 +153,59 @@ class Invocations:
         ]
 
     async def _act(self, control: Control, request: Request) -> Response:
-        invocation = _invocation(request)
+        done = await self._perform(control, request.path_params["invocation"], request.query_params)
+        if control is Control.RESTART_AS_NEW:
+            return json_response(200, Restarted(_new_id(done)))
+        return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
+
+    async def _act_on_many(self, control: Control, request: Request) -> Response:
+        """Each invocation succeeds or fails on its own."""
+        batch = await read(request, _Batch)
+        if len(batch.invocation_ids) > _BATCH_IDS_MAX:
+            raise RequestRefused(400, f"send at most {_BATCH_IDS_MAX} invocations at once")
+        options = {"deployment": batch.deployment} if batch.deployment else {}
+        places = asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
+
+        async def outcome(text: str) -> tuple[str, object]:
+            try:
+                async with places:
+                    done = await self._perform(control, text, options)
+            except RequestRefused as refused:
+                return "failed", {"invocation_id": text, "error": refused.message}
+            if control is Control.RESTART_AS_NEW:
+                return "succeeded", {"old_invocation_id": text, "new_invocation_id": _new_id(done)}
+            return "succeeded", text
+
+        answer: dict[str, list[object]] = {"succeeded": [], "failed": []}
+        for kind, item in await asyncio.gather(*map(outcome, batch.invocation_ids)):
+            answer[kind].append(item)
+        return json_response(200, answer)
+
+    async def _perform(self, control: Control, text: str, options: _Options) -> Controlled:
+        """Act on the invocation with this id. Raises RequestRefused."""
+        invocation = _invocation(text)
         match control:
             case Control.RESUME:
-                wanted = await self._resumed(request, invocation)
+                wanted = await self._resumed(options, invocation)
             case Control.RESTART_AS_NEW:
-                wanted = await self._restarted(request, invocation)
+                wanted = await self._restarted(options, invocation)
             case _:
                 wanted = ControlRequest(control, invocation)
-        return self._answer(wanted, await self._control(wanted))
+        done = await self._control(wanted)
+        if done.status is ControlStatus.NOT_FOUND:
+            raise _unknown(invocation)
+        if done.status in _REFUSED:
+            code, reason = _REFUSED[done.status]
+            verb = control.name.lower().replace("_", " ")
+            raise RequestRefused(code, f"cannot {verb} the invocation '{text}': {reason}")
+        return done
 
     async def terminate(self, request: Request) -> Response:
         mode = request.query_params.get("mode", "cancel")
         control = _MODES.get(mode.lower())
         if control is None:
             raise RequestRefused(400, f"mode '{mode[:32]}' is none of cancel, kill, purge")
-        await self._control(ControlRequest(control, _invocation(request)))
+        await self._control(ControlRequest(control, _invocation(request.path_params["invocation"])))
         return Response(status_code=202)
 
     async def _control(self, wanted: ControlRequest) -> Controlled:
@@ -161,24 +214,9 @@ class Invocations:
         except Unanswered as unanswered:
             raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
 
-    def _answer(self, wanted: ControlRequest, controlled: Controlled) -> Response:
-        status = controlled.status
-        if status is ControlStatus.NOT_FOUND:
-            raise _unknown(wanted.invocation)
-        if status in _REFUSED:
-            code, reason = _REFUSED[status]
-            verb = wanted.control.name.lower().replace("_", " ")
-            text = f"cannot {verb} the invocation '{id_text(wanted.invocation)}': {reason}"
-            raise RequestRefused(code, text)
-        if wanted.control is Control.RESTART_AS_NEW:
-            new = controlled.new_invocation
-            assert new is not None, "a restart gives out an id"
-            return json_response(200, Restarted(id_text(new)))
-        return Response(status_code=202 if status is ControlStatus.ACCEPTED else 200)
-
-    async def _resumed(self, request: Request, invocation: RawInvocationId) -> ControlRequest:
+    async def _resumed(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
         """Raises Refused."""
-        where = _where(request, _KEEP)
+        where = _where(options, _KEEP)
         if where == _KEEP:
             return ControlRequest(Control.RESUME, invocation)
         standing = await self._standing(invocation)
@@ -188,9 +226,9 @@ class Invocations:
         _check_version(standing, deployment)
         return ControlRequest(Control.RESUME, invocation, deployment.id)
 
-    async def _restarted(self, request: Request, invocation: RawInvocationId) -> ControlRequest:
+    async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
         """Raises Refused."""
-        length, where = _from(request), _where(request, _LATEST)
+        length, where = _from(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
         again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length)
         is_unpinned = standing.deployment is None and (length or where == _KEEP)
@@ -231,17 +269,22 @@ async def _no_action(_: Request) -> Response:
     raise RequestRefused(404, "no such action: " + ", ".join(_ACTIONS))
 
 
-def _invocation(request: Request) -> RawInvocationId:
+def _new_id(restarted: Controlled) -> str:
+    assert restarted.new_invocation is not None, "a restart gives out an id"
+    return id_text(restarted.new_invocation)
+
+
+def _invocation(text: str) -> RawInvocationId:
     try:
-        return parse_id_text(request.path_params["invocation"])
+        return parse_id_text(text)
     except ValueError as error:
         text = f"The request field 'invocation_id' is invalid. Reason: {error}"
         raise RequestRefused(400, text) from None
 
 
-def _where(request: Request, default: str) -> str:
+def _where(options: _Options, default: str) -> str:
     """`keep`, `latest` or the id of a deployment; raises Refused."""
-    text = request.query_params.get("deployment", default)
+    text = options.get("deployment", default)
     if text.lower() in (_KEEP, _LATEST):
         return text.lower()
     try:
@@ -253,9 +296,9 @@ def _where(request: Request, default: str) -> str:
     return text
 
 
-def _from(request: Request) -> int:
+def _from(options: _Options) -> int:
     """The last entry of the journal that is kept; raises Refused."""
-    text = request.query_params.get("from", "0")
+    text = options.get("from", "0")
     is_number = text.isascii() and text.isdecimal() and len(text) <= _DIGITS_MAX
     if not is_number or int(text) > _INDEX_MAX:
         raise RequestRefused(
