@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 from urllib.request import Request, urlopen
 
 import restate
@@ -15,6 +16,8 @@ from tests.process.node_processes import NodeProcess, clean_environment, end, ev
 from tests.process.sdk_services import serve_here
 
 WITHIN_S = 60.0
+JSON = {"content-type": "application/json", "accept": "application/json"}
+PEAR = {"name": "pear", "amount": 2}
 
 faults: dict[str, str] = {}
 """The error with which the payment of a customer fails. A test mends it by removing the entry."""
@@ -97,11 +100,20 @@ def cluster(
         end(nodes)
 
 
-def register(node: NodeProcess) -> None:
-    """Start a new deployment of the shop, and register it."""
-    body = json.dumps({"uri": serve_here(cart, payment, greeter)}).encode()
+def register(node: NodeProcess) -> str:
+    """Start a new deployment of the shop, register it, and return its address."""
+    address = serve_here(cart, payment, greeter)
+    body = json.dumps({"uri": address}).encode()
     url = f"{node.admin}/deployments"
     eventually(lambda: http(url, body)[0] in (200, 201), WITHIN_S, "registered", [node])
+    return address
+
+
+def limit(node: NodeProcess, pattern: str, **limits: object) -> None:
+    """Set a rule of flow control."""
+    body = json.dumps([{"pattern": pattern, "limits": limits}]).encode()
+    request = Request(f"{node.admin}/limits/rules", body, JSON, method="PUT")
+    urlopen(request, timeout=WITHIN_S).close()
 
 
 def call(node: NodeProcess, path: str, argument: object = None) -> Any:
@@ -117,3 +129,10 @@ def call(node: NodeProcess, path: str, argument: object = None) -> Any:
 def send(node: NodeProcess, path: str, argument: object = None) -> str:
     """The id of the new invocation."""
     return call(node, f"restate/send/{path}", argument)["invocationId"]
+
+
+def failing_checkout(node: NodeProcess, customer: str, error: str) -> str:
+    """The id of a checkout whose payment fails until `faults` is mended."""
+    faults[customer], key = error, quote(customer, safe="")
+    call(node, f"Cart/{key}/add", PEAR)
+    return send(node, f"Cart/{key}/checkout")

@@ -11,13 +11,23 @@ import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.page.browser import PHONE
-from tests.page.shop import WITHIN_S, call, cluster, faults, greeter, register, send
+from tests.page.shop import (
+    PEAR,
+    WITHIN_S,
+    call,
+    cluster,
+    failing_checkout,
+    faults,
+    greeter,
+    limit,
+    register,
+    send,
+)
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
 
 pytestmark = pytest.mark.process
 
-PEAR = {"name": "pear", "amount": 2}
 MARKUP = "<img src=x onerror=alert(1)>'/?#%&"
 
 
@@ -36,12 +46,6 @@ def see(page: Page, text: str) -> None:
 def confirm(page: Page, verb: str) -> None:
     press(page.get_by_role("dialog"), verb)
     expect(page.get_by_role("dialog")).to_have_count(0)
-
-
-def failing_checkout(node: NodeProcess, customer: str, error: str) -> str:
-    faults[customer], key = error, quote(customer, safe="")
-    call(node, f"Cart/{key}/add", PEAR)
-    return send(node, f"Cart/{key}/checkout")
 
 
 def test_first_steps(page: Page, tmp_path: Path) -> None:
@@ -71,19 +75,19 @@ def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
     failing_checkout(node, "anna", "no such column")
     visit(page, node, "")
     page.get_by_role("row").filter(has_text="no such column").get_by_role("link").click()
-    see(page, "has failed once in the step debit card")
+    see(page, "has failed once in the step debit card: ValueError")
     press(page, "Retry now…")
+    see(page, "It runs at http://")
     confirm(page, "Retry now")
     see(page, "is paused after a failure")
     del faults["anna"]
-    register(node)
+    address = register(node)
     see(page, "newer deployment")
     press(page, "Resume…")
     page.get_by_label("Deployment").select_option("latest")
     confirm(page, "Resume")
     see(page, "This invocation succeeded")
-    newest = json.loads(http(f"{node.admin}/deployments")[1])["deployments"][-1]
-    see(page, newest["uri"])
+    see(page, address)
     page.get_by_role("button", name="output").click()
     see(page, "receipt for anna")
     faults["anna"] = "the step must not run again"
@@ -93,6 +97,25 @@ def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
     see(page, "This invocation succeeded")
 
 
+@pytest.mark.slow
+def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
+    """Goal: after a registration the page leads to those that retry, and moves them to the fix."""
+    faults["gus"] = "wrong currency"
+    sent = send(node, "Payment/charge", "gus")
+    visit(page, node, "services")
+    page.get_by_role("link", name="retrying invocation").click()
+    see(page, faults["gus"])
+    del faults["gus"]
+    address = register(node)
+    press(page, "Retry now…")
+    page.get_by_label("Move them").check()
+    confirm(page, "Retry all")
+    visit(page, node, f"invocations/{sent}")
+    see(page, "This invocation succeeded")
+    see(page, address)
+
+
+@pytest.mark.slow
 def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     """Goal: one sentence names the holder of a key and its failure; a kill names its reach."""
     failing_checkout(node, "ben", "card declined")
@@ -109,6 +132,17 @@ def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     see(page, "wait for each other")
 
 
+def test_a_wait_for_a_limit_is_explained(page: Page, node: NodeProcess) -> None:
+    """Goal: the sentence names the limit, also behind a key, and leads to its rule."""
+    limit(node, "mail", rate={"count": 1, "per": "hour"})
+    sent = [call(node, "restate/scope/mail/send/Cart/finn/add", PEAR) for _ in range(3)]
+    visit(page, node, f"invocations/{sent[-1]['invocationId']}")
+    see(page, "held by Cart/finn/add, which waits for rate limit mail: 1 per hour, 0 before it.")
+    page.locator(".why").get_by_role("link", name="mail").click()
+    expect(page.get_by_role("row", name="mail")).to_contain_text("1 per hour")
+
+
+@pytest.mark.slow
 def test_a_filter_selects_what_is_cancelled(page: Page, node: NodeProcess) -> None:
     """Goal: search works by keyboard, a filter is an address, and an action keeps to it."""
     for key in ("bulk-1", "bulk-1", "bulk-2"):
@@ -215,6 +249,21 @@ def test_hostile_text_stays_text_at_both_sizes(page: Page, node: NodeProcess) ->
             assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], view
 
 
+@pytest.mark.slow
+def test_a_proxy_may_add_a_prefix(page: Page, node: NodeProcess) -> None:
+    """Goal: the page works below a path, and takes the proxy's 502 for a silent node."""
+
+    def forward(route: Route) -> None:
+        _, prefix, path = route.request.url.partition("/prefix/")
+        route.continue_(url=f"{node.admin}/{path}") if prefix else route.abort()
+
+    page.route("**/*", forward)
+    page.goto(f"{node.admin}/prefix/ui/#/sql")
+    see(page, "sys_inbox")
+    page.route("**/*", lambda route: route.fulfill(status=502))
+    see(page, "node-1 does not answer")
+
+
 def test_input_is_checked_against_its_schema(page: Page, node: NodeProcess) -> None:
     """Goal: each kind of mistake is named with its place. How: a table, run in the browser."""
     item = {"type": "object", "required": ["n"], "properties": {"n": {"minimum": 1}}}
@@ -240,10 +289,12 @@ def test_the_page_outlives_its_node(page: Page, tmp_path: Path) -> None:
     with cluster(tmp_path, 2) as [first, second]:
         url = f"{second.admin}/ui/api/cluster"
         eventually(lambda: first.admin.encode() in http(url, b"")[1], WITHIN_S, "a peer", [second])
+        page.route(f"{first.admin}/**", lambda route: route.abort())  # until the notice is read
         visit(page, second, "cluster")
         see(page, "Cluster healthy")
         second.kill()
         see(page, "node-2 does not answer")
+        page.unroute_all()
         expect(page).to_have_url(f"{first.admin}/ui/#/cluster")
         see(page, "node-2 has been silent")
         see(page, "2 partitions with too few log servers")

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import json
+import re
 import tomllib
 from contextlib import closing
 from http.client import HTTPConnection, HTTPMessage
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from restate_node.roles.admin.page import activity
 from restate_node.roles.admin.page.files import STATIC, security_policy
-from tests.page.shop import WITHIN_S, cluster
+from tests.page.shop import JSON, WITHIN_S, cluster
 from tests.process.node_processes import HOST, NodeProcess
 from tests.tidy.sources import ROOT
 
-JSON = {"content-type": "application/json", "accept": "application/json"}
 SEND = "/ui/api/send?service=Greeter&handler=greet"
 
 
@@ -61,6 +62,7 @@ def test_handlers_get_no_headers_of_the_operator(node: NodeProcess) -> None:
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_options(tmp_path: Path) -> None:
     """Goal: read-only stops browsers and no other client; a disabled page leaves the API."""
     with cluster(tmp_path / "a", 1, "admin.web-ui-read-only = true") as [node]:
@@ -79,6 +81,27 @@ def test_the_page_is_small_and_packaged() -> None:
     files = {path for path in STATIC.rglob("*") if path.is_file()}
     assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
     assert sum(path.stat().st_size for path in files) < 200_000
+
+
+def luminance(colour: list[float]) -> float:
+    """As WCAG 2 defines it."""
+    red, green, blue = (c / 12.92 if c <= 0.04045 else ((c + 0.055) / 1.055) ** 2.4 for c in colour)
+    return 0.2126 * red + 0.7152 * green + 0.0722 * blue
+
+
+@pytest.mark.parametrize("scheme", [0, 1], ids=["light", "dark"])
+def test_contrast(scheme: int) -> None:
+    """Goal: WCAG AA. How: each text colour on each background, and on the tint of each tone."""
+    found = re.findall(r"--(\w+): light-dark\(#(\w+), #(\w+)", (STATIC / "base.css").read_text())
+    colours = {name: [c / 255 for c in bytes.fromhex(pair[scheme])] for name, *pair in found}
+    tones = ("muted", "accent", "good", "warn", "bad")
+    grounds = [colours[name] for name in ("page", "card", "inset")] + [
+        [0.09 * a + 0.91 * b for a, b in zip(colours[tone], colours["card"], strict=True)]
+        for tone in tones
+    ]
+    for name, ground in product(("text", *tones), grounds):
+        darker, lighter = sorted(map(luminance, (colours[name], ground)))
+        assert (lighter + 0.05) / (darker + 0.05) >= 4.5, name
 
 
 def test_a_peer_cannot_change_the_policy() -> None:

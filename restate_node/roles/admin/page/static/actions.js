@@ -71,8 +71,14 @@ const ACTIONS = [
   },
 ];
 
-const perform = ({ path }, id, parameters = {}) =>
+const patch = (path, id, parameters = {}) =>
   request("PATCH", `invocations/${id}/${path}${search(parameters)}`);
+
+/** Only an invocation that does not run can move to another deployment. */
+async function perform(action, { id, status }, parameters) {
+  if (parameters.deployment === "latest" && status !== "paused") await patch("pause", id);
+  return patch(action.path, id, parameters);
+}
 
 const listOf = (invocations) =>
   h(
@@ -117,6 +123,7 @@ export const restartButton = (invocation, { index }) =>
 function confirm(action, invocation, from) {
   const pinned = invocation.pinned_deployment_id;
   const latest = newerDeployment(invocation);
+  const next = pinned ?? serviceNamed(invocation.target_service_name)?.deployment_id;
   const isOutdated = action.path === "resume" && latest;
   const parameters = { from, deployment: isOutdated ? "keep" : null };
   openDialog({
@@ -127,17 +134,19 @@ function confirm(action, invocation, from) {
     render: (calls) => [
       effectOf(action, from),
       calls && reach(calls),
-      isOutdated && deploymentChoice(parameters, pinned, latest),
+      isOutdated
+        ? deploymentChoice(parameters, pinned, latest)
+        : action.path === "resume" && next && h("p", `It runs at ${place(next)}`),
     ],
     async act() {
-      // Only an invocation that does not run can move to another deployment.
-      if (parameters.deployment === "latest") await perform({ path: "pause" }, invocation.id);
-      const answer = await perform(action, invocation.id, parameters);
+      const answer = await perform(action, invocation, parameters);
       if (answer?.new_invocation_id) go(toInvocation(answer.new_invocation_id));
       toast(action.done);
     },
   });
 }
+
+const place = (id) => deploymentOf(id)?.uri ?? id;
 
 const mismatchNotice = () =>
   notice(
@@ -146,7 +155,6 @@ const mismatchNotice = () =>
   );
 
 function deploymentChoice(parameters, pinned, latest) {
-  const place = (id) => deploymentOf(id)?.uri ?? id;
   return [
     h("p", h("strong", "The service has a newer deployment."), " If it has your fix, choose it."),
     select("Deployment", parameters, "deployment", [
@@ -216,17 +224,17 @@ function confirmBulk(action, condition) {
       ),
       listOf(rows.slice(0, 3)),
       effectOf(action),
-      action.verb === "Resume" && checkbox("Move them to the newest deployment", form, "moves"),
+      action.path === "resume" && checkbox("Move them to the newest deployment", form, "moves"),
       form.moves && mismatchNotice(),
       tried.size > 0 && h("p", `${tried.size} of ${rows.length} sent. Close stops the rest.`),
     ],
     async act(rows) {
       const shown = document.querySelector("dialog");
       // A second click must not restart or cancel an invocation twice.
-      for (const { id } of rows.filter(({ id }) => !tried.has(id))) {
+      for (const row of rows.filter(({ id }) => !tried.has(id))) {
         if (!shown.open) break;
-        tried.add(id);
-        await perform(action, id, { deployment: form.moves ? "latest" : null }).catch((error) => {
+        tried.add(row.id);
+        await perform(action, row, { deployment: form.moves ? "latest" : null }).catch((error) => {
           if (error instanceof Unreachable) throw error;
           errors.push(error);
         });

@@ -23,6 +23,7 @@ export async function request(method, path, body, options = {}) {
   const isJson = response.headers.get("content-type")?.includes("json");
   const answer = isJson && text ? JSON.parse(text, reviver) : null;
   if (response.ok) return answer;
+  if (response.status >= 502 && !isJson) throw new Unreachable("A proxy cannot reach the node.");
   throw new Error(answer?.message ?? `The request failed with status ${response.status}.`);
 }
 

@@ -4,7 +4,9 @@ export const number = (value) => value.toLocaleString("en", { maximumFractionDig
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
 export const shortId = (id) => `${id.slice(0, 8)}…${id.slice(-5)}`;
-export const firstLine = (text = "") => text.split("\n", 1)[0].slice(0, 300);
+
+/** Of a failure. The default code is left out, because it looks like an answer of the service. */
+export const firstLine = (text = "") => text.match(/^(?:\[500(?: Internal)?\] )?(.{0,300})/)[1];
 
 const UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000 });
 

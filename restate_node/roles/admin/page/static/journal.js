@@ -18,8 +18,13 @@ const VERBS = {
   ClearState: "clear",
 };
 
-export const readInvocation = async (id) =>
-  (await query(sql`select * from sys_invocation where id = ${id}`))[0];
+/** The row of an invocation. While it waits in a queue of its scope, `waits_for` says why. */
+export async function readInvocation(id) {
+  const [row] = await query(sql`select * from sys_invocation where id = ${id}`);
+  if (!row?.scope || !["pending", "ready"].includes(row.status)) return row;
+  const [entry] = await query(sql`select waits_for from sys_vqueues where entry_id = ${id}`);
+  return { ...row, ...entry };
+}
 
 /** The invocation that holds the key of a virtual object, if any. */
 export async function readHolder({ service, key, scope }) {

@@ -1,7 +1,9 @@
 // Repeats a load: one at a time, never in a hidden tab, and less often when answers are slow.
+// After a user has acted, the first pauses are short, because the effect often follows at once.
 
 import { redraw } from "./dom.js";
 
+const FIRST_PAUSE_MS = 250;
 const PAUSE_MS = 2000;
 const PAUSE_MS_MAX = 30_000;
 const IDLE_FACTOR = 4;
@@ -13,20 +15,26 @@ export class Poller {
   #load;
   #timer;
   #costMs = 0;
+  #pauseMs = FIRST_PAUSE_MS;
   #isLoading = false;
   #isWanted = false;
 
   constructor(load) {
     this.#load = load;
     pollers.add(this);
-    this.poll();
+    this.#poll();
+  }
+
+  refresh() {
+    this.#pauseMs = FIRST_PAUSE_MS;
+    this.#poll();
   }
 
   stop() {
     pollers.delete(this);
   }
 
-  async poll() {
+  async #poll() {
     clearTimeout(this.#timer);
     this.#isWanted = true;
     if (this.#isLoading || document.hidden || !pollers.has(this)) return;
@@ -36,18 +44,20 @@ export class Poller {
       await this.#load();
       this.error = null;
     } catch (error) {
-      this.error = error;
+      [this.error, this.#pauseMs] = [error, PAUSE_MS];
     }
     // One slow answer, such as the first of the SQL engine, does not slow the page down.
     const costMs = this.error ? 0 : performance.now() - began;
     const idleMs = Math.min(IDLE_FACTOR * Math.min(costMs, this.#costMs), PAUSE_MS_MAX);
     [this.#isLoading, this.#costMs] = [false, costMs];
-    this.#timer = setTimeout(() => this.poll(), this.#isWanted ? 0 : Math.max(PAUSE_MS, idleMs));
+    const pauseMs = this.#isWanted ? 0 : Math.max(this.#pauseMs, idleMs);
+    this.#timer = setTimeout(() => this.#poll(), pauseMs);
+    this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MS);
     redraw();
   }
 }
 
 /** Loads everything now, for example after a change. */
-export const refresh = () => pollers.forEach((poller) => poller.poll());
+export const refresh = () => pollers.forEach((poller) => poller.refresh());
 
 document.addEventListener("visibilitychange", refresh);

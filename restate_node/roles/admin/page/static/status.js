@@ -43,7 +43,9 @@ const isDeadlock = (chain) =>
 async function blockerOf(history) {
   const { invocation } = history;
   if (invocation.status === "pending" && invocation.target_service_ty === "virtual_object") {
-    return (await readHolder(objectOf(invocation)))?.id;
+    const waitsForKey = invocation.waits_for?.startsWith("object") ?? true;
+    const holder = waitsForKey && (await readHolder(objectOf(invocation)));
+    return holder?.id !== invocation.id && holder?.id; // It may have got the key meanwhile.
   }
   return ["running", "suspended"].includes(invocation.status) && awaited(history).steps[0]?.callee;
 }
@@ -67,21 +69,22 @@ export function explanation(chain) {
     at ? ", which " : "This invocation ",
     clause(history, chain[at + 1]?.invocation),
   ]);
-  const [{ invocation, steps }] = chain;
-  const isCancelling = invocation.status !== "completed" && steps.some((step) => step.isCancel);
-  const isLeftBehind =
-    ["paused", "backing-off"].includes(invocation.status) && newerDeployment(invocation);
   return notice(
     isStuck ? "bad" : statusOf(chain.at(-1).invocation)[0],
-    h(
-      "p.why",
-      clauses,
-      ".",
-      isStuck && " These invocations wait for each other: cancel one of them.",
-      isLeftBehind && " It does not use the newer deployment until you retry or resume it there.",
-      isCancelling && " It was cancelled, but its handler has not ended yet. Kill ends it at once.",
-    ),
+    h("p.why", clauses, "."),
+    h("p", isStuck ? "These invocations wait for each other: cancel one." : advice(chain[0])),
   );
+}
+
+function advice({ invocation, steps }) {
+  const { status, last_failure } = invocation;
+  if (status !== "completed" && steps.some((step) => step.isCancel))
+    return "It was cancelled, but its handler has not ended yet. Kill ends it at once.";
+  if (!["paused", "backing-off"].includes(status)) return null;
+  if (newerDeployment(invocation))
+    return "It does not use the newer deployment until you retry or resume it there.";
+  const next = status === "paused" ? "Then resume." : "The next attempt then continues there.";
+  return last_failure && `Fix the cause, and run the service at the same address. ${next}`;
 }
 
 function clause(history, blocker) {
@@ -92,9 +95,9 @@ function clause(history, blocker) {
     case "scheduled":
       return ["starts ", moment(invocation.scheduled_start_at)];
     case "pending":
-      return queueClause(invocation, blocker);
+      return blocker ? keyClause(blocker) : (limitClause(invocation) ?? "waits in its queue");
     case "ready":
-      return "waits until its node has room for another attempt";
+      return limitClause(invocation) ?? "waits until its node has room for another attempt";
     case "backing-off":
       return [
         `has failed ${times(invocation.retry_count)}`,
@@ -104,7 +107,7 @@ function clause(history, blocker) {
       ];
     case "paused":
       return last_failure
-        ? ["is paused after a failure", error, ". Fix the cause, then resume it"]
+        ? ["is paused after a failure", error]
         : "was paused by an operator, and waits until you resume it";
     case "success":
       return `succeeded after ${duration(Date.parse(invocation.completed_at) - Date.parse(invocation.created_at))}`;
@@ -120,22 +123,17 @@ function clause(history, blocker) {
 const times = (number) => (number === 1 ? "once" : count(number, "time"));
 const quote = (failure) => h("code", firstLine(failure));
 
-function queueClause({ target_service_key, scope }, holder) {
-  if (holder)
-    return [
-      "waits for the key ",
-      h("strong", target_service_key),
-      ", held by ",
-      invocationLink(holder),
-    ];
-  if (!scope) return "waits in its queue";
-  return [
-    "waits in a queue of the scope ",
-    h("strong", scope),
-    " (see the ",
-    link(to("services"), "concurrency limits"),
-    ")",
-  ];
+const keyClause = (holder) => [
+  "waits for the key ",
+  h("strong", holder.target_service_key),
+  ", held by ",
+  invocationLink(holder),
+];
+
+/** The node puts the name of a limit between backticks. */
+function limitClause({ waits_for }) {
+  const part = (text, at) => (at % 2 ? link(to("services"), text) : text);
+  return waits_for && ["waits for ", waits_for.split("`").map(part)];
 }
 
 function waitClause(history) {

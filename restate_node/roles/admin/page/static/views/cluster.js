@@ -17,16 +17,17 @@ export function clusterView() {
   };
 }
 
-export const problemNotices = () =>
+export const problemNotices = (more) =>
   problems(session.cluster).map(({ tone, title, advice, command }) =>
     notice(
       tone,
       h("strong", title),
       h("p", advice),
-      command && h("p", "Details: ", h("code", command)),
+      h("p.actions", more, command && muted("Details: ", h("code", command))),
     ),
   );
 
+const byName = (a, b) => a.name.localeCompare(b.name, "en", { numeric: true });
 const replicaOn = (node, { replicas }) => replicas.find((replica) => replica.node === node.id);
 
 function square(node, partition) {
@@ -59,7 +60,7 @@ export function nodesCard(aside) {
   return card(
     "Nodes",
     aside,
-    table(nodes, [
+    table(nodes.toSorted(byName), [
       [
         "Node",
         (node) => [

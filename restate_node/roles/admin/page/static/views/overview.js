@@ -3,7 +3,7 @@
 import { to, toInvocation, toService } from "../address.js";
 import { inTurn, request } from "../api.js";
 import { h } from "../dom.js";
-import { count, duration, number, sum } from "../format.js";
+import { count, duration, firstLine, number, sum } from "../format.js";
 import { deploymentOf, now, serviceNamed, session } from "../session.js";
 import { statusBadge } from "../status.js";
 import { card, heading, link, moment, muted, notice, table, toast } from "../widgets.js";
@@ -42,7 +42,7 @@ export function overview() {
     ];
     return [
       heading("Overview", sizes.join(" · ")),
-      problemNotices(),
+      problemNotices(link(to("cluster"), "Show nodes and partitions")),
       isNew ? firstSteps() : [tiles(), activity && failures(), servicesCard()],
       nodesCard(link(to("cluster"), "Partitions and logs")),
     ];
@@ -99,7 +99,7 @@ function failures() {
         "Failure",
         (group) => [
           link(addressOf(group), `${group.service}/${group.handler}`),
-          h("code.line", group.message ?? "Paused by an operator"),
+          h("code.line", firstLine(group.message ?? "Paused by an operator")),
         ],
       ],
       [

@@ -80,6 +80,7 @@ export function registerView({ address = "" }) {
       checking.error &&
         h(
           "p.muted",
+          "Make sure that the service runs and listens there, then check again. ",
           "The node calls this address, not your browser. In a container, localhost is the container.",
         ),
     );

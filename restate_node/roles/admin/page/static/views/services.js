@@ -1,4 +1,4 @@
-// The registered services, their deployments, and the concurrency limits.
+// The registered services, their deployments, and the limits of flow control.
 
 import { UNFINISHED } from "../actions.js";
 import { to, toService } from "../address.js";
@@ -31,9 +31,12 @@ const servedBy = ({ id }) => session.services.filter((service) => service.deploy
 export function servicesView() {
   const form = { text: "" };
   let rules = [];
+  let stuck = [];
 
   async function load() {
     rules = await query(sql`select * from sys_rules order by pattern`);
+    stuck = await query(sql`select status, count(*) as amount from sys_invocation
+      where status in ('backing-off', 'paused') group by status order by status`);
   }
 
   function listed(title, rows, columns, textOf) {
@@ -54,6 +57,7 @@ export function servicesView() {
         `${count(services.length, "service")} in ${count(deployments.length, "deployment")}`,
         mayWrite() && h("a.button.primary", { href: to("register") }, "Register a deployment"),
       ),
+      stuck.map(stuckNotice),
       services.length + deployments.length + rules.length > 20 &&
         input("Name or address contains", form, "text"),
       deployments.length
@@ -64,12 +68,21 @@ export function servicesView() {
             ),
           ]
         : firstSteps(),
-      rules.length > 0 &&
-        listed("Concurrency limits", rules, RULE_COLUMNS, ({ pattern }) => pattern),
+      rules.length > 0 && listed("Limits", rules, RULE_COLUMNS, ({ pattern }) => pattern),
     ];
   }
 
   return { title: "Services", load, render };
+}
+
+/** Whoever has just registered a fix lands here, and must learn that it is not the last step. */
+function stuckNotice({ status, amount }) {
+  const [filter, text] =
+    status === "paused"
+      ? ["paused", "A new deployment resumes nothing: "]
+      : ["retrying", "An invocation that has made a step stays on its deployment: "];
+  const address = to("invocations", { status: filter });
+  return notice("warn", text, link(address, `show ${count(amount, `${filter} invocation`)}`));
 }
 
 const SERVICE_COLUMNS = [
@@ -118,6 +131,11 @@ const RULE_COLUMNS = [
   ["Pattern", ({ pattern, description }) => [h("code", pattern), h("small", description)]],
   ["Status", ({ disabled }) => (disabled ? badge("quiet", "Disabled") : badge("good", "Active"))],
   ["At a time", ({ concurrency }) => concurrency ?? "unlimited", "number"],
+  [
+    "Starts",
+    ({ rate_count, rate_per }) => (rate_count ? `${rate_count} per ${rate_per}` : "unlimited"),
+    "number",
+  ],
 ];
 
 function confirmRemoval(deployment) {

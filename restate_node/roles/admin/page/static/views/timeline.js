@@ -157,7 +157,10 @@ function eventRow({ after, start, isPause, error }, latest) {
   const text = [error.error_message, error.error_stacktrace].filter(Boolean).join("\n");
   const row = { key: `${start} ${isPause}`, order: after + 0.5, start };
   if (isPause) return { ...row, verb: "paused", tone: "bad", text: text || "By an operator." };
-  const retries = latest.status === "backing-off" && { end: now(), note: `${latest.retry_count}×` };
+  const retries = latest.status === "backing-off" && {
+    end: now(),
+    note: `${latest.retry_count} in all`,
+  };
   return {
     ...row,
     ...retries,
