@@ -17,8 +17,7 @@ Driven by the run, during the faults. Its random numbers are a stream of their o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from functools import wraps
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final, Protocol
 
@@ -26,7 +25,7 @@ from restate_node.bifrost.reader import LogReader
 from restate_node.protocol.leadership import Leadership
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.objects import SimObjects
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.substitution import Original, Substitution, around
 from restate_node.sim.bucket_watch import LATEST
 from restate_node.sim.history import FaultBegan, FaultEnded
 from restate_node.sim.recorder import Recorder
@@ -36,10 +35,6 @@ AMBUSHES_MAX: Final = 3
 FROZEN_SECONDS: Final = (1.5, 3.0)
 """Long enough for the others to notice, and to elect another leader."""
 SLOW_READS_SECONDS: Final = 2.0
-
-Claimed = Callable[[Leadership, Any], Any]
-Put = Callable[[SimObjects, str, bytes, Any], Awaitable[str]]
-Next = Callable[[LogReader, int], Awaitable[Sequence[Any]]]
 
 
 class Hosts(Protocol):
@@ -72,33 +67,27 @@ class Ambush:
     def substitutions(self) -> list[Substitution]:
         """Functions of the product that detect the moment, and that slow the node down."""
         return [
-            Substitution(Leadership, "claimed", self._watch_claims),
-            Substitution(LogReader, "next", self._slow_reads),
-            Substitution(SimObjects, "put", self._watch_puts),
+            around(Leadership, "claimed", self._watch_claims),
+            around(LogReader, "next", self._slow_reads),
+            around(SimObjects, "put", self._watch_puts),
         ]
 
-    def _watch_claims(self, inner: Claimed) -> Claimed:
-        @wraps(inner)
-        def claimed(leadership: Leadership, epoch: Any) -> Any:
-            incarnation = current_incarnation.get()
-            if incarnation is not None and self._strikes(self._claims_left):
-                self._claims_left -= 1
-                self._freeze(incarnation.host)
-            return inner(leadership, epoch)
+    def _watch_claims(self, inner: Original, leadership: Leadership, epoch: Any) -> Any:
+        incarnation = current_incarnation.get()
+        if incarnation is not None and self._strikes(self._claims_left):
+            self._claims_left -= 1
+            self._freeze(incarnation.host)
+        return inner(leadership, epoch)
 
-        return claimed
-
-    def _watch_puts(self, inner: Put) -> Put:
-        @wraps(inner)
-        async def put(objects: SimObjects, key: str, content: bytes, condition: Any) -> str:
-            incarnation = current_incarnation.get()
-            host = incarnation.host if incarnation is not None and key.endswith(LATEST) else None
-            if host is not None and self._strikes(self._puts_left):
-                self._puts_left -= 1
-                self._freeze(host)
-            return await inner(objects, key, content, condition)
-
-        return put
+    async def _watch_puts(
+        self, inner: Original, objects: SimObjects, key: str, content: bytes, condition: Any
+    ) -> str:
+        incarnation = current_incarnation.get()
+        host = incarnation.host if incarnation is not None and key.endswith(LATEST) else None
+        if host is not None and self._strikes(self._puts_left):
+            self._puts_left -= 1
+            self._freeze(host)
+        return await inner(objects, key, content, condition)
 
     def _strikes(self, left: int) -> bool:
         return self.armed and left > 0 and self._rng.random() < AMBUSH_PROBABILITY
@@ -117,15 +106,13 @@ class Ambush:
 
         self._later(seconds, release)
 
-    def _slow_reads(self, inner: Next) -> Next:
-        @wraps(inner)
-        async def read(reader: LogReader, bytes_max: int) -> Sequence[Any]:
-            delivered = await inner(reader, bytes_max)
-            incarnation = current_incarnation.get()
-            host = incarnation.host if incarnation is not None else ""
-            wait = self._slow_until.get(host, 0.0) - self._recorder.now()
-            if wait > 0:
-                await asyncio.sleep(wait)
-            return delivered
-
-        return read
+    async def _slow_reads(
+        self, inner: Original, reader: LogReader, bytes_max: int
+    ) -> Sequence[Any]:
+        delivered = await inner(reader, bytes_max)
+        incarnation = current_incarnation.get()
+        host = incarnation.host if incarnation is not None else ""
+        wait = self._slow_until.get(host, 0.0) - self._recorder.now()
+        if wait > 0:
+            await asyncio.sleep(wait)
+        return delivered

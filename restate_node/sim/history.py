@@ -17,33 +17,40 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TypeVar
 
+import msgspec
+
 from restate_node.sim.linearizability import Operation
 
+Line = tuple[str, str, str]
+"""The columns of the timeline: actor, kind of event, details."""
 EVENTS_MAX = 2_000_000
 """A run with more events has a bug, such as an endless loop."""
 
 
-@dataclass(frozen=True, slots=True)
-class Event:
+class Event(msgspec.Struct, frozen=True):
     """An observation at a time."""
 
     at: float
+
+    def line(self) -> Line:
+        return "world", type(self).__name__, str(self)
 
 
 # ---------------------------------------------------------------- the log, as clients see it
 
 
-@dataclass(frozen=True, slots=True)
-class Appending(Event):
+class Appending(Event, frozen=True):
     """A client has given a record to an appender."""
 
     node: str
     log: int
     payload: bytes
 
+    def line(self) -> Line:
+        return self.node, "append", f"log {self.log}, record {_text(self.payload)}"
 
-@dataclass(frozen=True, slots=True)
-class Acknowledged(Event):
+
+class Acknowledged(Event, frozen=True):
     """The log has acknowledged the record: it stays at this LSN until it is trimmed."""
 
     node: str
@@ -51,9 +58,11 @@ class Acknowledged(Event):
     lsn: int
     payload: bytes
 
+    def line(self) -> Line:
+        return self.node, "ack", f"log {self.log}, LSN {self.lsn}, record {_text(self.payload)}"
 
-@dataclass(frozen=True, slots=True)
-class AppendDropped(Event):
+
+class AppendDropped(Event, frozen=True):
     """The append failed, and the record may still be in the log."""
 
     node: str
@@ -61,9 +70,11 @@ class AppendDropped(Event):
     payload: bytes
     reason: str
 
+    def line(self) -> Line:
+        return self.node, "dropped", f"log {self.log}, record {_text(self.payload)}: {self.reason}"
 
-@dataclass(frozen=True, slots=True)
-class SegmentAcknowledged(Event):
+
+class SegmentAcknowledged(Event, frozen=True):
     """A loglet took a batch: `count` records from `lsn` on, as part of that segment."""
 
     node: str
@@ -72,53 +83,59 @@ class SegmentAcknowledged(Event):
     lsn: int
     count: int
 
+    def line(self) -> Line:
+        span = f"LSN {self.lsn}, {self.count} records"
+        return self.node, "segment", f"log {self.log}, segment {self.segment}: {span}"
 
-@dataclass(frozen=True, slots=True)
-class ReadStarted(Event):
+
+class ReaderEvent(Event, frozen=True):
+    """An observation of one reader, at an LSN."""
+
+    node: str
+    reader: int
+    log: int
+    lsn: int
+
+    def _line(self, details: str) -> Line:
+        return self.node, "read", f"log {self.log}, reader {self.reader}: {details}"
+
+
+class ReadStarted(ReaderEvent, frozen=True):
     """A reader begins at an LSN; its later events are one sequence."""
 
-    node: str
-    reader: int
-    log: int
-    lsn: int
+    def line(self) -> Line:
+        return self._line(f"starts at LSN {self.lsn}")
 
 
-@dataclass(frozen=True, slots=True)
-class RecordRead(Event):
+class RecordRead(ReaderEvent, frozen=True):
     """A reader got a record."""
 
-    node: str
-    reader: int
-    log: int
-    lsn: int
     payload: bytes
 
+    def line(self) -> Line:
+        return self._line(f"LSN {self.lsn} is {_text(self.payload)}")
 
-@dataclass(frozen=True, slots=True)
-class GapRead(Event):
+
+class GapRead(ReaderEvent, frozen=True):
     """A reader got a gap: `[lsn, end)` is trimmed."""
 
-    node: str
-    reader: int
-    log: int
-    lsn: int
     end: int
 
+    def line(self) -> Line:
+        return self._line(f"LSN {self.lsn} to {self.end - 1} are trimmed")
 
-@dataclass(frozen=True, slots=True)
-class ReadEnded(Event):
+
+class ReadEnded(ReaderEvent, frozen=True):
     """A reader stops, after it got all records below `lsn`. `complete`: at the end of the run, when
     `lsn` is the tail."""
 
-    node: str
-    reader: int
-    log: int
-    lsn: int
     complete: bool
 
+    def line(self) -> Line:
+        return self._line(f"stops at LSN {self.lsn}")
 
-@dataclass(frozen=True, slots=True)
-class TailFound(Event):
+
+class TailFound(Event, frozen=True):
     """A find-tail that began at `called_at` says where the log ends."""
 
     node: str
@@ -128,14 +145,20 @@ class TailFound(Event):
     sealed: bool
     lsn: int
 
+    def line(self) -> Line:
+        state = "sealed" if self.sealed else "open"
+        return self.node, "tail", f"log {self.log}, {state} tail {self.lsn}"
 
-@dataclass(frozen=True, slots=True)
-class Trimming(Event):
+
+class Trimming(Event, frozen=True):
     """A node is about to trim the log up to and including the LSN. The trim may fail."""
 
     node: str
     log: int
     lsn: int
+
+    def line(self) -> Line:
+        return self.node, "trim", f"log {self.log} up to LSN {self.lsn}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,8 +170,7 @@ class SegmentSeen:
     is_marker: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class ChainSeen(Event):
+class ChainSeen(Event, frozen=True):
     """A node has this version of a log's chain."""
 
     node: str
@@ -156,21 +178,27 @@ class ChainSeen(Event):
     log: int
     segments: tuple[SegmentSeen, ...]
 
+    def line(self) -> Line:
+        chain = " ".join(f"[{'seal' if s.is_marker else s.index}@{s.base}]" for s in self.segments)
+        return self.node, "chain", f"log {self.log}, version {self.version}: {chain}"
+
 
 # ---------------------------------------------------------------- metadata
 
 
-@dataclass(frozen=True, slots=True)
-class RegisterCalled(Event):
+class RegisterCalled(Event, frozen=True):
     """A client begins an operation on a key of the metadata store; `call` numbers it."""
 
     node: str
     call: int
     operation: Operation
 
+    def line(self) -> Line:
+        called = self.operation
+        return self.node, "register", f"call {self.call}: {called.key} {called.request}"
 
-@dataclass(frozen=True, slots=True)
-class RegisterUsed(Event):
+
+class RegisterUsed(Event, frozen=True):
     """The client is done with it. None: it certainly had no effect.
 
     A call that is never followed by this may have taken effect, or may yet.
@@ -180,18 +208,25 @@ class RegisterUsed(Event):
     call: int
     operation: Operation | None
 
+    def line(self) -> Line:
+        outcome = "had no effect"
+        if (done := self.operation) is not None:
+            outcome = "-> unknown" if done.returned_at is None else f"-> {done.result!r}"
+        return self.node, "register", f"call {self.call} {outcome}"
 
-@dataclass(frozen=True, slots=True)
-class RaftLeader(Event):
+
+class RaftLeader(Event, frozen=True):
     """A metadata server reports that it leads in that term."""
 
     node: str
     term: int
     last_index: int
 
+    def line(self) -> Line:
+        return self.node, "raft", f"leads in term {self.term}, log up to {self.last_index}"
 
-@dataclass(frozen=True, slots=True)
-class RaftEntry(Event):
+
+class RaftEntry(Event, frozen=True):
     """An entry in a metadata server's log, by a digest of its content."""
 
     node: str
@@ -199,9 +234,11 @@ class RaftEntry(Event):
     term: int
     digest: str
 
+    def line(self) -> Line:
+        return self.node, "raft", f"has entry {self.index}@{self.term} {self.digest}"
 
-@dataclass(frozen=True, slots=True)
-class RaftApplied(Event):
+
+class RaftApplied(Event, frozen=True):
     """A metadata server considered the entry committed, and applied it."""
 
     node: str
@@ -209,52 +246,64 @@ class RaftApplied(Event):
     term: int
     digest: str
 
+    def line(self) -> Line:
+        return self.node, "raft", f"applied entry {self.index}@{self.term} {self.digest}"
+
 
 # ---------------------------------------------------------------- partitions
 
 
-@dataclass(frozen=True, slots=True)
-class Leading(Event):
+class PartitionEvent(Event, frozen=True):
+    """An observation of a node, at an LSN of a partition."""
+
+    node: str
+    partition: int
+    lsn: int
+
+    def _line(self, what: str, details: str) -> Line:
+        return self.node, what, f"partition {self.partition}, LSN {self.lsn}: {details}"
+
+
+class Leading(Event, frozen=True):
     """A processor acts as the leader of its partition in that epoch."""
 
     node: str
     partition: int
     epoch: int
 
+    def line(self) -> Line:
+        return self.node, "lead", f"partition {self.partition}, epoch {self.epoch}"
 
-@dataclass(frozen=True, slots=True)
-class EpochBegan(Event):
+
+class EpochBegan(PartitionEvent, frozen=True):
     """A replica read the announcement of a leader in the log, and accepted it."""
 
-    node: str
-    partition: int
-    lsn: int
     epoch: int
     leader: str
 
+    def line(self) -> Line:
+        return self._line("epoch", f"epoch {self.epoch} of {self.leader} begins")
 
-@dataclass(frozen=True, slots=True)
-class StateSeen(Event):
+
+class StateSeen(PartitionEvent, frozen=True):
     """A replica's state, by a hash, at an applied LSN."""
 
-    node: str
-    partition: int
-    lsn: int
     digest: str
 
+    def line(self) -> Line:
+        return self._line("state", self.digest)
 
-@dataclass(frozen=True, slots=True)
-class CommandApplied(Event):
+
+class CommandApplied(PartitionEvent, frozen=True):
     """A replica applied a command to its state. Duplicates have the same `command`."""
 
-    node: str
-    partition: int
-    lsn: int
     command: str
 
+    def line(self) -> Line:
+        return self._line("apply", self.command)
 
-@dataclass(frozen=True, slots=True)
-class Progress(Event):
+
+class Progress(Event, frozen=True):
     """How far a replica has got, against the tail of its log."""
 
     node: str
@@ -263,49 +312,50 @@ class Progress(Event):
     tail: int
     is_leader: bool
 
+    def line(self) -> Line:
+        replica = f"partition {self.partition}, {'leader' if self.is_leader else 'follower'}"
+        return self.node, "progress", f"{replica}: {self.applied} of {self.tail - 1}"
 
-@dataclass(frozen=True, slots=True)
-class PatchAcknowledged(Event):
+
+class PatchAcknowledged(PartitionEvent, frozen=True):
     """A client got the acknowledgement that its write is in the partition's log, at this LSN."""
 
-    node: str
-    partition: int
-    lsn: int
+    def line(self) -> Line:
+        return self.node, "patched", f"partition {self.partition}, LSN {self.lsn}"
 
 
-@dataclass(frozen=True, slots=True)
-class RecordApplied(Event):
+class RecordApplied(PartitionEvent, frozen=True):
     """A replica has read this record and passed it. Without a key it changes no state of users.
 
     `writer` and `number` identify duplicates: after a higher number of a writer, all lower ones are
     duplicates.
     """
 
-    node: str
-    partition: int
-    lsn: int
     writer: str
     number: tuple[int, int]
     key: str = ""
     value: str = ""
 
+    def line(self) -> Line:
+        what = f"{self.key} = {self.value}" if self.key else "no state"
+        return self._line("record", f"{what}, {self.writer[:6]} {self.number}")
 
-@dataclass(frozen=True, slots=True)
-class StateDumped(Event):
+
+class StateDumped(PartitionEvent, frozen=True):
     """The users' state that a replica holds at an LSN, as key and value; when its store is opened
     and at the end of the run."""
 
-    node: str
-    partition: int
-    lsn: int
     state: tuple[tuple[str, str], ...]
+
+    def line(self) -> Line:
+        held = f"{len(self.state)} keys at LSN {self.lsn}"
+        return self.node, "store", f"partition {self.partition}: {held}"
 
 
 # ---------------------------------------------------------------- snapshots and trimming
 
 
-@dataclass(frozen=True, slots=True)
-class DurabilityRule(Event):
+class DurabilityRule(Event, frozen=True):
     """What must hold a record's effects before the log is trimmed; on how many replicas, where the
     mode speaks of all of them."""
 
@@ -313,73 +363,89 @@ class DurabilityRule(Event):
     replicas: int
 
 
-@dataclass(frozen=True, slots=True)
-class StoreFlushed(Event):
+class StoreFlushed(PartitionEvent, frozen=True):
     """All that a replica has applied up to this LSN survives a crash of its host."""
 
-    node: str
-    partition: int
-    lsn: int
+    def line(self) -> Line:
+        return self.node, "flushed", f"partition {self.partition} up to LSN {self.lsn}"
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotsKept(Event):
+class SnapshotsKept(Event, frozen=True):
     """From now on the repository names these snapshots of a partition, newest first."""
 
     partition: int
     lsns: tuple[int, ...]
 
+    def line(self) -> Line:
+        return "bucket", "snapshots", f"partition {self.partition}: up to LSN {self.lsns}"
+
 
 # ---------------------------------------------------------------- the world
 
 
-@dataclass(frozen=True, slots=True)
-class NodeStarted(Event):
+class NodeStarted(Event, frozen=True):
     node: str
 
+    def line(self) -> Line:
+        return self.node, "boot", ""
 
-@dataclass(frozen=True, slots=True)
-class NodeReady(Event):
+
+class NodeReady(Event, frozen=True):
     """The node says that it takes part, in the cluster with that fingerprint."""
 
     node: str
     cluster: int = 0
 
+    def line(self) -> Line:
+        return self.node, "ready", ""
 
-@dataclass(frozen=True, slots=True)
-class NodeEnded(Event):
+
+class NodeEnded(Event, frozen=True):
     """The node is gone: killed, or by its own decision."""
 
     node: str
     reason: str
 
+    def line(self) -> Line:
+        return self.node, "end", self.reason
 
-@dataclass(frozen=True, slots=True)
-class CopyDamaged(Event):
+
+class CopyDamaged(Event, frozen=True):
     """A fault has damaged data of a log server: a copy of a record, or the whole store."""
 
     host: str
     what: str
 
+    def line(self) -> Line:
+        return "nemesis", "damage", f"{self.host} {self.what}"
 
-@dataclass(frozen=True, slots=True)
-class FaultBegan(Event):
+
+class FaultBegan(Event, frozen=True):
     fault: str
 
+    def line(self) -> Line:
+        return "nemesis", "fault", self.fault
 
-@dataclass(frozen=True, slots=True)
-class FaultEnded(Event):
+
+class FaultEnded(Event, frozen=True):
     fault: str
 
+    def line(self) -> Line:
+        return "nemesis", "over", self.fault
 
-@dataclass(frozen=True, slots=True)
-class Healed(Event):
+
+class Healed(Event, frozen=True):
     """All faults are over and all nodes were started: from now on, liveness is checked."""
 
+    def line(self) -> Line:
+        return "world", "healed", "no fault is left; liveness is checked from now on"
 
-@dataclass(frozen=True, slots=True)
-class Observed(Event):
+
+class Observed(Event, frozen=True):
     """The end of the time in which liveness was checked."""
+
+    def line(self) -> Line:
+        return "world", "observed", "liveness was checked up to now"
 
 
 AnyEvent = TypeVar("AnyEvent", bound=Event)
@@ -402,3 +468,7 @@ class History:
     def last(self, kind: type[AnyEvent]) -> AnyEvent | None:
         """The newest event of a kind."""
         return next((e for e in reversed(self.events) if isinstance(e, kind)), None)
+
+
+def _text(payload: bytes) -> str:
+    return payload[:60].decode(errors="replace")

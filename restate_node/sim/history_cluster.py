@@ -6,44 +6,48 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from restate_node.sim.history import Event
+from restate_node.sim.history import Event, Line
 
 
-@dataclass(frozen=True, slots=True)
-class OperatorSaid(Event):
+class OperatorSaid(Event, frozen=True):
     """A command succeeded or was refused, with the text that the operator reads."""
 
     text: str
 
+    def line(self) -> Line:
+        return "operator", "operator", self.text
 
-@dataclass(frozen=True, slots=True)
-class ReplicasOrdered(Event):
+
+class ReplicasOrdered(Event, frozen=True):
     """An operator orders so many replicas of each partition."""
 
     copies: int
 
 
-@dataclass(frozen=True, slots=True)
-class TrimOrdered(Event):
+class TrimOrdered(Event, frozen=True):
     """An operator ordered that a log be trimmed up to the LSN, whatever the mode says."""
 
     log: int
     lsn: int
 
+    def line(self) -> Line:
+        return "operator", "trim", f"log {self.log} up to LSN {self.lsn}, by order"
 
-@dataclass(frozen=True, slots=True)
-class SnapshotTrimOrdered(Event):
+
+class SnapshotTrimOrdered(Event, frozen=True):
     """An operator ordered a snapshot, and that the log be trimmed as far as it reaches."""
 
     log: int
 
 
-@dataclass(frozen=True, slots=True)
-class StatusSaid(Event):
+class StatusSaid(Event, frozen=True):
     """A node was asked for the status of the cluster: all nodes there, all partitions led, all
     replicas caught up; or not."""
 
     healthy: bool
+
+    def line(self) -> Line:
+        return "operator", "status", "all is well" if self.healthy else "something is wrong"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +84,7 @@ class PartitionSeen:
     wanted: tuple[int, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterSeen(Event):
+class ClusterSeen(Event, frozen=True):
     """The cluster at one moment; `copies` is what the configuration demands of logs."""
 
     nodes: tuple[NodeSeen, ...]
@@ -89,22 +92,22 @@ class ClusterSeen(Event):
     partitions: tuple[PartitionSeen, ...]
     copies: int
 
+    def line(self) -> Line:
+        places = " ".join(f"{p.partition}:{list(p.replicas)}>{p.leader}" for p in self.partitions)
+        return "operator", "survey", f"replicas and leaders {places}"
 
-@dataclass(frozen=True, slots=True)
-class QuietBegan(Event):
+
+class QuietBegan(Event, frozen=True):
     """From now on nothing happens from outside: no faults, no operators, no writers."""
 
 
-@dataclass(frozen=True, slots=True)
-class QuietEnded(Event):
+class QuietEnded(Event, frozen=True):
     """The end of that."""
 
 
-@dataclass(frozen=True, slots=True)
-class StrainBegan(Event):
+class StrainBegan(Event, frozen=True):
     """From here on clocks may be wrong and nodes slow, but all of them live and are connected."""
 
 
-@dataclass(frozen=True, slots=True)
-class StrainEnded(Event):
+class StrainEnded(Event, frozen=True):
     """The end of that."""

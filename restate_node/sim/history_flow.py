@@ -5,16 +5,14 @@ Only the first replica that applies a record reports them, so they are in the or
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
-from restate_node.sim.history import Event
+from restate_node.sim.history import Event, Line
 
 Standing: TypeAlias = Literal["waits", "returns", "runs", "is away"]
 
 
-@dataclass(frozen=True, slots=True)
-class RuleApplied(Event):
+class RuleApplied(Event, frozen=True):
     """A partition applies a rule from now on, or no longer."""
 
     partition: int
@@ -24,9 +22,13 @@ class RuleApplied(Event):
     per_second: int | None = None
     burst: int = 1
 
+    def line(self) -> Line:
+        limits = f"{self.concurrency} at once, {self.per_second} a second"
+        what = f"{self.pattern}: {limits if self.exists else 'deleted'}"
+        return f"partition {self.partition}", "rule", what
 
-@dataclass(frozen=True, slots=True)
-class StandingChanged(Event):
+
+class StandingChanged(Event, frozen=True):
     """An invocation in a scope begins to wait for slots, gets them, or does neither any more."""
 
     partition: int
@@ -35,3 +37,7 @@ class StandingChanged(Event):
     path: tuple[str, ...]
     """Its scope, and the levels of its limit key."""
     standing: Standing
+
+    def line(self) -> Line:
+        what = f"{self.invocation} in {'/'.join(self.path)} {self.standing}"
+        return f"partition {self.partition}", "queue", what

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from restate_node.sim.history import Event
 
 
-@dataclass(frozen=True, slots=True)
-class OffsetsCommitted(Event):
+class OffsetsCommitted(Event, frozen=True):
     """A node has acknowledged the first `count` offsets of a producer."""
 
     producer: str
     count: int
 
 
-@dataclass(frozen=True, slots=True)
-class OffsetInvoked(Event):
+class OffsetInvoked(Event, frozen=True):
     """A replica applies the call for an offset."""
 
     partition: int

@@ -7,18 +7,16 @@ may be that of another call.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from restate_node.sim.history import Event, Line, PartitionEvent
 
-from restate_node.sim.history import Event
-
+TEXT_MAX = 120
 JOURNAL_KEPT_SECONDS = 3.0
-"""After the end of a program, where operators work: so long it can be made again."""
+"""How long after its end an operator can restart a program."""
 
 # ---------------------------------------------------------------- clients
 
 
-@dataclass(frozen=True, slots=True)
-class InvocationCalled(Event):
+class InvocationCalled(Event, frozen=True):
     """A client makes a call, and repeats it until it gets the outcome. `single` is a key with only
     one result, of a workflow or for idempotency; empty if there is none."""
 
@@ -30,17 +28,22 @@ class InvocationCalled(Event):
     argument: str
     single: str
 
+    def line(self) -> Line:
+        what = f"{self.handler} {self.key} {self.argument[:TEXT_MAX]}"
+        return self.node, "call", f"call {self.call}: {what} as {self.invocation}"
 
-@dataclass(frozen=True, slots=True)
-class InvocationAcknowledged(Event):
+
+class InvocationAcknowledged(Event, frozen=True):
     """The cluster has accepted the call, which must run now."""
 
     node: str
     call: int
 
+    def line(self) -> Line:
+        return self.node, "promised", f"call {self.call}"
 
-@dataclass(frozen=True, slots=True)
-class InvocationAnswered(Event):
+
+class InvocationAnswered(Event, frozen=True):
     """The client got the outcome of its call."""
 
     node: str
@@ -48,28 +51,34 @@ class InvocationAnswered(Event):
     outcome: str
     is_failure: bool
 
+    def line(self) -> Line:
+        return self.node, "answer", f"call {self.call}: {self.outcome[:TEXT_MAX]}"
 
-@dataclass(frozen=True, slots=True)
-class InvocationUnknown(Event):
+
+class InvocationUnknown(Event, frozen=True):
     """The client got the answer that the invocation does not exist."""
 
     node: str
     call: int
 
+    def line(self) -> Line:
+        return self.node, "unknown", f"call {self.call}"
 
-@dataclass(frozen=True, slots=True)
-class InvocationsSettled(Event):
+
+class InvocationsSettled(Event, frozen=True):
     """All clients have the outcomes of their calls, or have stopped waiting. `left` are invocations
     of leaders that have not ended."""
 
     left: tuple[str, ...]
 
+    def line(self) -> Line:
+        return "world", "settled", f"{len(self.left)} invocations have not ended"
+
 
 # ---------------------------------------------------------------- operators
 
 
-@dataclass(frozen=True, slots=True)
-class RegisterPatched(Event):
+class RegisterPatched(Event, frozen=True):
     """An operator requests to replace the state of a register. The change may take effect at any
     time from now on, or never."""
 
@@ -77,9 +86,11 @@ class RegisterPatched(Event):
     key: str
     value: str
 
+    def line(self) -> Line:
+        return self.node, "patch", f"Register {self.key} becomes {self.value}"
 
-@dataclass(frozen=True, slots=True)
-class ControlOrdered(Event):
+
+class ControlOrdered(Event, frozen=True):
     """An operator requests an operation on an invocation: cancel, kill, pause, resume, purge, or
     restart. Or a handler cancels another invocation, and gets no answer."""
 
@@ -88,21 +99,25 @@ class ControlOrdered(Event):
     invocation: str
     control: str
 
+    def line(self) -> Line:
+        return self.node, "order", f"order {self.order}: {self.control.lower()} {self.invocation}"
 
-@dataclass(frozen=True, slots=True)
-class ControlSaid(Event):
+
+class ControlSaid(Event, frozen=True):
     """The answer to the operation: done, done before, accepted, or the reason of a refusal."""
 
     node: str
     order: int
     status: str
 
+    def line(self) -> Line:
+        return self.node, "control", f"order {self.order}: {self.status.lower()}"
+
 
 # ---------------------------------------------------------------- handlers
 
 
-@dataclass(frozen=True, slots=True)
-class StepSeen(Event):
+class StepSeen(Event, frozen=True):
     """A handler got the result of one of its steps, from the journal or as an answer. `expected` is
     the only correct value, if the handler knows it."""
 
@@ -111,42 +126,52 @@ class StepSeen(Event):
     value: str
     expected: str = ""
 
+    def line(self) -> Line:
+        return "service", "step", f"{self.invocation}/{self.step} is {self.value[:TEXT_MAX]}"
 
-@dataclass(frozen=True, slots=True)
-class TimerSet(Event):
+
+class TimerSet(Event, frozen=True):
     """A client or handler has scheduled something for a time, in seconds of the run."""
 
     timer: str
     due: float
 
+    def line(self) -> Line:
+        return "service", "timer", f"{self.timer} is due at {self.due:.3f}s"
 
-@dataclass(frozen=True, slots=True)
-class TimerRang(Event):
+
+class TimerRang(Event, frozen=True):
     """The timer fired. The clocks of hosts may be ahead of the time of the run by `skew`."""
 
     timer: str
     due: float
     skew: float
 
+    def line(self) -> Line:
+        return "service", "timer", f"{self.timer}, due at {self.due:.3f}s, rang"
 
-@dataclass(frozen=True, slots=True)
-class ReplayBroken(Event):
+
+class ReplayBroken(Event, frozen=True):
     """A handler got a journal that differs from the one that it wrote, or a notification twice."""
 
     invocation: str
     text: str
 
+    def line(self) -> Line:
+        return "service", "broken", f"{self.invocation}: {self.text}"
 
-@dataclass(frozen=True, slots=True)
-class HandlerReturned(Event):
+
+class HandlerReturned(Event, frozen=True):
     """A handler has returned, with this result."""
 
     invocation: str
     value: str
 
+    def line(self) -> Line:
+        return "service", "return", f"{self.invocation}: {self.value[:TEXT_MAX]}"
 
-@dataclass(frozen=True, slots=True)
-class OutcomeSeen(Event):
+
+class OutcomeSeen(Event, frozen=True):
     """A handler has asked for the outcome of another invocation, and got it. `other` is its id, or
     the key with only one result (`InvocationCalled.single`)."""
 
@@ -154,18 +179,18 @@ class OutcomeSeen(Event):
     other: str
     outcome: str
 
+    def line(self) -> Line:
+        what = f"{self.observer} sees that {self.other} ended"
+        return "service", "sees", f"{what}: {self.outcome[:TEXT_MAX]}"
+
 
 # ---------------------------------------------------------------- replicas
 
 
-@dataclass(frozen=True, slots=True)
-class StageReached(Event):
+class StageReached(PartitionEvent, frozen=True):
     """A replica has moved an invocation to another stage or run. `caller` is the invocation that
     waits for its result; `outcome` is set if it has ended."""
 
-    node: str
-    partition: int
-    lsn: int
     invocation: str
     stage: str
     run: int
@@ -173,38 +198,39 @@ class StageReached(Event):
     is_failure: bool = False
     caller: str = ""
 
+    def line(self) -> Line:
+        what = f"{self.invocation} is {self.stage.lower()}, run {self.run}"
+        return self._line("stage", f"{what} {self.outcome[:TEXT_MAX]}".rstrip())
 
-@dataclass(frozen=True, slots=True)
-class EntryWritten(Event):
+
+class EntryWritten(PartitionEvent, frozen=True):
     """A replica put an entry into a journal. `is_command`: of the handler, not to it."""
 
-    node: str
-    partition: int
-    lsn: int
     invocation: str
     index: int
     is_command: bool
     digest: str
 
+    def line(self) -> Line:
+        return self._line("journal", f"entry {self.index} of {self.invocation} is {self.digest}")
 
-@dataclass(frozen=True, slots=True)
-class EntryForgotten(Event):
+
+class EntryForgotten(PartitionEvent, frozen=True):
     """A replica removed an entry from a journal."""
 
-    node: str
-    partition: int
-    lsn: int
     invocation: str
     index: int
 
+    def line(self) -> Line:
+        return self._line("journal", f"no entry {self.index} of {self.invocation}")
 
-@dataclass(frozen=True, slots=True)
-class ObjectWritten(Event):
+
+class ObjectWritten(PartitionEvent, frozen=True):
     """A replica changed state of an object: because of what this invocation reported, or because of
     a state patch, which is named instead."""
 
-    node: str
-    partition: int
-    lsn: int
     object: str
     writer: str
+
+    def line(self) -> Line:
+        return self._line("object", f"{self.object} by {self.writer}")

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from restate_node.sim.history import Event
 
 
-@dataclass(frozen=True, slots=True)
-class ScheduleConfirmed(Event):
+class ScheduleConfirmed(Event, frozen=True):
     """An operator has created a schedule with these moments, in Unix seconds. `owed` are those that
     must run, whatever happens.
     """
@@ -18,8 +15,7 @@ class ScheduleConfirmed(Event):
     owed: range
 
 
-@dataclass(frozen=True, slots=True)
-class MomentInvoked(Event):
+class MomentInvoked(Event, frozen=True):
     """A replica has applied the call for a moment, even if an idempotency key made it harmless."""
 
     partition: int

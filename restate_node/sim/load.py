@@ -8,8 +8,9 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.partition import value_table
+from restate_node.roles.worker.invoker import run
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.wire import service_pieces
 
 
@@ -51,12 +52,15 @@ class Load:
 
     def substitutions(self) -> list[Substitution]:
         """Constants of the product, for the time of a run."""
+        # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
+        slots = [] if self.limits_seed is None else [replaced(run, "SLOT_KEPT_MS_MAX", 55)]
         if not self.has_large_values:
-            return []
+            return slots
         return [
-            Substitution(service_pieces, "INLINE_BYTES_MAX", lambda _: 2),
-            Substitution(service_pieces, "PIECE_BYTES", lambda _: 48),
-            Substitution(value_table, "KEPT_MS", lambda _: 1500),
+            *slots,
+            replaced(service_pieces, "INLINE_BYTES_MAX", 2),
+            replaced(service_pieces, "PIECE_BYTES", 48),
+            replaced(value_table, "KEPT_MS", 1500),
         ]
 
 

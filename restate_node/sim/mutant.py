@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.substitution import Substitution, around
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,6 +15,20 @@ class Mutant:
     name: str
     mistake: str
     substitutions: tuple[Substitution, ...]
+
+
+def mutant(
+    owner: object, name: str, *also: Substitution
+) -> Callable[[Callable[..., object]], Mutant]:
+    """Declare a function as a bug that runs `around` an attribute of `owner`. The function's name
+    is the mutant's, with hyphens, and its docstring describes the mistake.
+    """
+
+    def declare(bug: Callable[..., object]) -> Mutant:
+        mistake = " ".join(str(bug.__doc__).split())
+        return Mutant(bug.__name__.replace("_", "-"), mistake, (around(owner, name, bug), *also))
+
+    return declare
 
 
 def known_mutants() -> Mapping[str, Mutant]:

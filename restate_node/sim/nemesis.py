@@ -208,10 +208,11 @@ def plan(
     faults are in it.
     """
     faults: list[Fault] = list(given)
+    makers, weights = zip(*_kinds(randomness, hosts, budget), strict=True)
     for _ in range(randomness.randint(budget.faults_min, budget.faults_max)):
-        make = randomness.choices(_MAKERS, _WEIGHTS)[0]
+        make = randomness.choices(makers, weights)[0]
         for _ in range(PLACES_TRIED_MAX):
-            fault = make(randomness, hosts, budget)
+            fault = make()
             if _fits(fault, faults, budget, randomness.uniform(0, RECOVERY_SECONDS_MAX)):
                 faults.append(fault)
                 break
@@ -221,7 +222,7 @@ def plan(
 def plan_all(
     streams: Streams, hosts: Sequence[str], budget: Budget, scenario: Scenario
 ) -> tuple[Fault, ...]:
-    """The schedule of a run. Each kind has dice of its own: without one, the rest is the same."""
+    """The schedule of a run. Each kind has its own random stream, so it does not affect others."""
     given = _long_cut(streams.stream("nemesis/long cut"), hosts, budget, scenario)
     faults: list[Fault] = list(plan(streams.stream("nemesis"), hosts, budget, given))
     objects, losses = streams.stream("nemesis/objects"), streams.stream("nemesis/losses")
@@ -279,95 +280,44 @@ def _host(fault: Fault) -> str:
     return fault.host if isinstance(fault, IMPAIRING) else ""
 
 
-# ---------------------------------------------------------------- one of each
+def _kinds(
+    rng: Random, hosts: Sequence[str], budget: Budget
+) -> list[tuple[Callable[[], Fault], int]]:
+    """For each kind of fault, a function that draws one, and its weight."""
 
+    def at() -> float:
+        return round(rng.uniform(0, budget.seconds), 3)
 
-def _crash(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    death = randomness.choice(list(Death))
-    return Crash(*_where(randomness, hosts, budget), death, _down(randomness, budget))
+    def down() -> float:
+        """Short and long absences are equally frequent, because they cause different problems."""
+        shortest = 0.05
+        return round(shortest * (budget.down_seconds_max / shortest) ** rng.random(), 3)
 
+    def pair() -> tuple[str, str]:
+        one, other = rng.sample(hosts, 2)
+        return one, other
 
-def _blackout(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    down = tuple(_down(randomness, budget) for _ in hosts)
-    return Blackout(_when(randomness, budget), tuple(hosts), down)
+    def on_host(kind: Callable[..., Fault], *choices: Sequence[object]) -> Fault:
+        details = [rng.choice(values) for values in choices]
+        return kind(at(), rng.choice(hosts), *details, down())
 
+    def blackout() -> Fault:
+        seconds = tuple(down() for _ in hosts)
+        return Blackout(at(), tuple(hosts), seconds)
 
-def _pause(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    return Pause(*_where(randomness, hosts, budget), _down(randomness, budget))
+    def bad_link() -> Fault:
+        delay, loss, reset = (0.0005, 0.005, 0.03), (0.0, 0.01, 0.1), (0.0, 0.0, 0.002, 0.01)
+        return BadLink(at(), pair(), rng.choice(delay), rng.choice(loss), rng.choice(reset), down())
 
-
-def _isolation(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    direction = randomness.choice([Direction.BOTH, Direction.BOTH, Direction.OUT, Direction.IN])
-    lane = randomness.choice([None, None, *Swimlane])
-    at, host = _where(randomness, hosts, budget)
-    return Isolation(at, host, direction, lane, _down(randomness, budget))
-
-
-def _bad_link(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    return BadLink(
-        _when(randomness, budget),
-        _pair(randomness, hosts),
-        randomness.choice([0.0005, 0.005, 0.03]),
-        randomness.choice([0.0, 0.01, 0.1]),
-        randomness.choice([0.0, 0.0, 0.002, 0.01]),
-        _down(randomness, budget),
-    )
-
-
-def _resets(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    return Resets(_when(randomness, budget), _pair(randomness, hosts))
-
-
-def _stall(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    return Stall(*_where(randomness, hosts, budget), _down(randomness, budget))
-
-
-def _disk_error(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    operation = randomness.choice(list(DiskOperation))
-    return DiskError(*_where(randomness, hosts, budget), operation, _down(randomness, budget))
-
-
-def _busy_disk(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    probability = randomness.choice([0.1, 0.5])
-    return BusyDisk(*_where(randomness, hosts, budget), probability, _down(randomness, budget))
-
-
-def _full_disk(randomness: Random, hosts: Sequence[str], budget: Budget) -> Fault:
-    free = randomness.choice([0, 1_000, 10_000])
-    return FullDisk(*_where(randomness, hosts, budget), free, _down(randomness, budget))
-
-
-Maker: TypeAlias = Callable[[Random, Sequence[str], Budget], Fault]
-
-_MAKERS: Final[tuple[Maker, ...]] = (
-    _crash,
-    _blackout,
-    _pause,
-    _isolation,
-    _bad_link,
-    _resets,
-    _stall,
-    _disk_error,
-    _busy_disk,
-    _full_disk,
-)
-_WEIGHTS: Final = (6, 2, 3, 4, 2, 2, 1, 1, 1, 1)
-
-
-def _when(randomness: Random, budget: Budget) -> float:
-    return round(randomness.uniform(0, budget.seconds), 3)
-
-
-def _where(randomness: Random, hosts: Sequence[str], budget: Budget) -> tuple[float, str]:
-    return _when(randomness, budget), randomness.choice(list(hosts))
-
-
-def _down(randomness: Random, budget: Budget) -> float:
-    """Short and long absences are equally frequent, because they cause different problems."""
-    shortest = 0.05
-    return round(shortest * (budget.down_seconds_max / shortest) ** randomness.random(), 3)
-
-
-def _pair(randomness: Random, hosts: Sequence[str]) -> tuple[str, str]:
-    one, other = randomness.sample(list(hosts), 2)
-    return one, other
+    return [
+        (lambda: on_host(Crash, list(Death)), 6),
+        (blackout, 2),
+        (lambda: on_host(Pause), 3),
+        (lambda: on_host(Isolation, [Direction.BOTH, *Direction], [None, None, *Swimlane]), 4),
+        (bad_link, 2),
+        (lambda: Resets(at(), pair()), 2),
+        (lambda: on_host(Stall), 1),
+        (lambda: on_host(DiskError, list(DiskOperation)), 1),
+        (lambda: on_host(BusyDisk, [0.1, 0.5]), 1),
+        (lambda: on_host(FullDisk, [0, 1_000, 10_000]), 1),
+    ]

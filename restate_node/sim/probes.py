@@ -7,12 +7,12 @@ callback identifies the process.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Iterable, Sequence
 from copy import copy
-from functools import wraps
+from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import count
-from typing import Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from restate_node.bifrost.log import Bifrost
@@ -23,7 +23,7 @@ from restate_node.protocol.partition.effects import (
     PatchRejected,
     StatePatched,
 )
-from restate_node.protocol.partition.machine import JournalCodec
+from restate_node.protocol.partition.tables import Mutation
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.protocol.partition.value_table import VALUE, read_value
 from restate_node.protocol.raft.core import RaftCore
@@ -32,7 +32,7 @@ from restate_node.roles.worker import replay
 from restate_node.roles.worker.bootstrap import Bootstrap
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.runtime.simulated.hosts import current_incarnation
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.substitution import Original, Substitution, around
 from restate_node.sim.history import (
     CommandApplied,
     EpochBegan,
@@ -51,123 +51,140 @@ from restate_node.sim.workloads.state_writes import ID, SERVICE
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.large_values import Reference, reference_in
 from restate_node.types.offsets import Lsn
-from restate_node.types.partitions import Partition
 from restate_node.types.raft import Entry, RaftRole
 from restate_node.types.wal import Envelope, IngressProducer, PatchState, SelfProposal
 
 COMMITS_PER_COMPARISON: Final = 100
 """The hashes of states follow what was written. This often they are compared with the rows."""
 
-TakeReady = Callable[[RaftCore], Ready | None]
-Apply = Callable[[Partition, JournalCodec, Lsn, Envelope, Transaction], list[Effect]]
-Commit = Callable[[PartitionStore, Transaction], None]
-Flush = Callable[[PartitionStore], Awaitable[None]]
-Opened = Callable[[Bootstrap, PartitionStore], None]
-Trim = Callable[[Bifrost, LogId, Lsn], Awaitable[Lsn]]
+Where = tuple[float, str, PartitionId, Lsn]
+"""Time, process, partition, LSN: the first fields of a `PartitionEvent`."""
 
 
-def probes(recorder: Recorder) -> list[Substitution]:
-    """All of them, for one run."""
-    return [
-        Substitution(RaftCore, "take_ready", lambda inner: _watch_raft(recorder, inner)),
-        Substitution(replay, "apply", lambda inner: _watch_commands(recorder, inner)),
-        Substitution(PartitionStore, "commit", lambda inner: _watch_states(recorder, inner)),
-        Substitution(PartitionStore, "flush", lambda inner: _watch_flushes(recorder, inner)),
-        Substitution(Bootstrap, "opened", lambda inner: _watch_openings(recorder, inner)),
-        Substitution(Bifrost, "trim", lambda inner: _watch_trims(recorder, inner)),
-    ]
+@dataclass(frozen=True, slots=True)
+class AppliedRecord:
+    """A record that a replica has applied, with all its writes in their order."""
+
+    where: Where
+    envelope: Envelope
+    transaction: Transaction
+    written: Sequence[Mutation]
 
 
-def _who() -> str:
-    return repr(current_incarnation.get())
+RecordProbe = Callable[[AppliedRecord], None]
 
 
-# ---------------------------------------------------------------- metadata servers
+class Probes:
+    """The probes of one run. Each of the `others` gets every applied record."""
 
+    def __init__(self, recorder: Recorder, others: Sequence[RecordProbe]) -> None:
+        self._recorder = recorder
+        self._others = others
+        self._written: list[Mutation] = []
+        self._hashes = WeakKeyDictionary[PartitionStore, StateHash]()
+        self._commits = count(1)
 
-def _watch_raft(recorder: Recorder, inner: TakeReady) -> TakeReady:
-    @wraps(inner)
-    def take_ready(core: RaftCore) -> Ready | None:
-        ready = inner(core)
-        if ready is not None:
-            _tell_raft(recorder, core, ready)
+    def substitutions(self) -> list[Substitution]:
+        return [
+            around(RaftCore, "take_ready", self._take_ready),
+            around(replay, "apply", self._apply),
+            around(Transaction, "put", self._put),
+            around(PartitionStore, "commit", self._commit),
+            around(PartitionStore, "flush", self._flush),
+            around(Bootstrap, "opened", self._opened),
+            around(Bifrost, "trim", self._trim),
+        ]
+
+    def _here(self) -> tuple[float, str]:
+        return self._recorder.now(), repr(current_incarnation.get())
+
+    def _take_ready(self, inner: Original, core: RaftCore) -> Ready | None:
+        ready: Ready | None = inner(core)
+        if ready is None:
+            return None
+        for entry in ready.entries:
+            self._recorder.add(RaftEntry(*self._here(), entry.index, entry.term, _digest(entry)))
+        if ready.soft_state is not None and ready.soft_state.role is RaftRole.LEADER:
+            status = core.status()
+            self._recorder.add(RaftLeader(*self._here(), status.term, status.last_index))
+        for entry in ready.committed:
+            self._recorder.add(RaftApplied(*self._here(), entry.index, entry.term, _digest(entry)))
         return ready
 
-    return take_ready
+    def _apply(self, inner: Original, *arguments: Any) -> list[Effect]:
+        partition, _, lsn, envelope, transaction = arguments
+        self._written = []
+        effects = inner(*arguments)
+        where = (*self._here(), partition.id, lsn)
+        for probe in self._others:
+            probe(AppliedRecord(where, envelope, transaction, self._written))
+        self._recorder.add(_content(where, envelope))
+        for effect in effects:
+            self._record_effect(where, envelope, effect)
+        return effects
+
+    def _record_effect(self, where: Where, envelope: Envelope, effect: Effect) -> None:
+        if isinstance(effect, LeaderAnnounced):
+            self._recorder.add(EpochBegan(*where, effect.epoch, str(effect.node)))
+        elif isinstance(effect, StatePatched | PatchRejected) and effect.service == SERVICE:
+            command = envelope.command
+            assert isinstance(command, PatchState), "no handler holds these keys"
+            name = command.new_state.get(ID, b"?").decode()
+            self._recorder.add(CommandApplied(*where, f"{command.key} {name}"))
+
+    def _put(self, inner: Original, transaction: Transaction, rows: Iterable[Mutation]) -> None:
+        rows = list(rows)
+        inner(transaction, rows)
+        self._written += rows
+
+    def _commit(self, inner: Original, store: PartitionStore, transaction: Transaction) -> None:
+        after = copy(self._hashes.get(store) or StateHash(store))
+        after.change(store, transaction.mutations())
+        inner(store, transaction)
+        self._hashes[store] = after
+        if next(self._commits) % COMMITS_PER_COMPARISON == 0:
+            assert str(after) == state_hash(store), "the store has other rows than were written"
+            _check_holders(store)
+        digest = str(after)[:12]
+        self._recorder.add(StateSeen(*self._here(), store.partition, store.applied, digest))
+
+    async def _flush(self, inner: Original, store: PartitionStore) -> None:
+        applied = store.applied
+        await inner(store)
+        self._recorder.add(StoreFlushed(*self._here(), store.partition, applied))
+
+    def _opened(self, inner: Original, bootstrap: Bootstrap, store: PartitionStore) -> None:
+        now, process = self._here()
+        self._recorder.add(StoreFlushed(now, process, store.partition, store.applied))
+        dump_state(self._recorder, process, store)
+        inner(bootstrap, store)
+
+    async def _trim(self, inner: Original, bifrost: Bifrost, log: LogId, trim_point: Lsn) -> Lsn:
+        self._recorder.add(Trimming(*self._here(), log, trim_point))
+        return await inner(bifrost, log, trim_point)
 
 
-def _tell_raft(recorder: Recorder, core: RaftCore, ready: Ready) -> None:
-    now, who = recorder.now(), _who()
-    for entry in ready.entries:
-        recorder.add(RaftEntry(now, who, entry.index, entry.term, _digest(entry)))
-    if ready.soft_state is not None and ready.soft_state.role is RaftRole.LEADER:
-        status = core.status()
-        recorder.add(RaftLeader(now, who, status.term, status.last_index))
-    for entry in ready.committed:
-        recorder.add(RaftApplied(now, who, entry.index, entry.term, _digest(entry)))
+def _content(where: Where, envelope: Envelope) -> RecordApplied:
+    """The content of a record, even if the processor has dropped it as a duplicate."""
+    match envelope.dedup:
+        case SelfProposal(epoch, sequence):
+            writer, number = "leader", (epoch, sequence)
+        case IngressProducer(producer, sequence):
+            writer, number = producer.hex(), (0, sequence)
+        case _:
+            writer, number = "", (0, 0)
+    command, key, value = envelope.command, "", ""
+    if isinstance(command, PatchState) and command.service == SERVICE:
+        key, value = command.key, command.new_state.get(ID, b"?").decode()
+    return RecordApplied(*where, writer, number, key, value)
 
 
 def _digest(entry: Entry) -> str:
     return blake2b(entry.data, digest_size=6, person=entry.kind.name.encode()[:16]).hexdigest()
 
 
-# ---------------------------------------------------------------- partitions
-
-
-def _watch_commands(recorder: Recorder, inner: Apply) -> Apply:
-    @wraps(inner)
-    def apply(
-        partition: Partition,
-        codec: JournalCodec,
-        lsn: Lsn,
-        envelope: Envelope,
-        transaction: Transaction,
-    ) -> list[Effect]:
-        effects = inner(partition, codec, lsn, envelope, transaction)
-        _tell_record(recorder, partition.id, lsn, envelope)
-        for effect in effects:
-            _tell_effect(recorder, partition.id, lsn, envelope, effect)
-        return effects
-
-    return apply
-
-
-def _tell_effect(
-    recorder: Recorder, partition: PartitionId, lsn: Lsn, envelope: Envelope, effect: Effect
-) -> None:
-    now, who = recorder.now(), _who()
-    match effect:
-        case LeaderAnnounced(node, epoch):
-            recorder.add(EpochBegan(now, who, partition, lsn, epoch, str(node)))
-        case StatePatched(service) | PatchRejected(service) if service == SERVICE:
-            command = envelope.command
-            assert isinstance(command, PatchState), "no handler holds these keys"
-            name = command.new_state.get(ID, b"?").decode()
-            recorder.add(CommandApplied(now, who, partition, lsn, f"{command.key} {name}"))
-        case _:
-            pass
-
-
-def _tell_record(recorder: Recorder, partition: PartitionId, lsn: Lsn, envelope: Envelope) -> None:
-    """Record the content, before the processor checks whether the record is new."""
-    where = (recorder.now(), _who(), partition, lsn)
-    command, dedup = envelope.command, envelope.dedup
-    writer, number = "", (0, 0)
-    match dedup:
-        case SelfProposal(epoch, sequence):
-            writer, number = "leader", (epoch, sequence)
-        case IngressProducer(producer, sequence):
-            writer, number = producer.hex(), (0, sequence)
-        case _:
-            pass
-    key = value = ""
-    if isinstance(command, PatchState) and command.service == SERVICE:
-        key, value = command.key, command.new_state.get(ID, b"?").decode()
-    recorder.add(RecordApplied(*where, writer, number, key, value))
-
-
 def dump_state(recorder: Recorder, who: str, store: PartitionStore) -> None:
-    """Tell all of the state that clients have patched in a store."""
+    """Record the state that clients have patched in a store."""
     rows = tuple(
         (entry.owner.key, entry.value.decode())
         for entry in tables.all_state(store)
@@ -175,57 +192,6 @@ def dump_state(recorder: Recorder, who: str, store: PartitionStore) -> None:
     )
     now = recorder.now()
     recorder.add(StateDumped(now, who, store.partition, store.applied, rows))
-
-
-def _watch_openings(recorder: Recorder, inner: Opened) -> Opened:
-    @wraps(inner)
-    def opened(bootstrap: Bootstrap, store: PartitionStore) -> None:
-        where = (recorder.now(), _who(), store.partition, store.applied)
-        recorder.add(StoreFlushed(*where))
-        dump_state(recorder, _who(), store)
-        inner(bootstrap, store)
-
-    return opened
-
-
-def _watch_flushes(recorder: Recorder, inner: Flush) -> Flush:
-    @wraps(inner)
-    async def flush(store: PartitionStore) -> None:
-        applied = store.applied
-        await inner(store)
-        recorder.add(StoreFlushed(recorder.now(), _who(), store.partition, applied))
-
-    return flush
-
-
-def _watch_trims(recorder: Recorder, inner: Trim) -> Trim:
-    @wraps(inner)
-    async def trim(bifrost: Bifrost, log: LogId, trim_point: Lsn) -> Lsn:
-        recorder.add(Trimming(recorder.now(), _who(), log, trim_point))
-        return await inner(bifrost, log, trim_point)
-
-    return trim
-
-
-def _watch_states(recorder: Recorder, inner: Commit) -> Commit:
-    hashes = WeakKeyDictionary[PartitionStore, StateHash]()
-    commits = count(1)
-
-    @wraps(inner)
-    def commit(store: PartitionStore, transaction: Transaction) -> None:
-        before = hashes.get(store) or StateHash(store)
-        after = copy(before)
-        after.change(store, transaction.mutations())
-        inner(store, transaction)
-        hashes[store] = after
-        if next(commits) % COMMITS_PER_COMPARISON == 0:
-            assert str(after) == state_hash(store), "the store has other rows than were written"
-            _check_holders(store)
-        digest = str(after)[:12]
-        seen = StateSeen(recorder.now(), _who(), store.partition, store.applied, digest)
-        recorder.add(seen)
-
-    return commit
 
 
 def _check_holders(store: PartitionStore) -> None:

@@ -2,34 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import wraps
-from typing import Final
-
 import msgspec
 
-from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.flow.rule_table import RULE
 from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
-from restate_node.protocol.partition.machine import JournalCodec
-from restate_node.protocol.partition.tables import KIND_BYTES, Mutation
-from restate_node.protocol.partition.transaction import Transaction
-from restate_node.roles.worker import replay
-from restate_node.roles.worker.invoker import run
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.sim.history_flow import RuleApplied, Standing, StandingChanged
-from restate_node.sim.probes import Apply
-from restate_node.sim.probes_invocations import Put
+from restate_node.sim.probes import AppliedRecord
 from restate_node.sim.recorder import Recorder
 from restate_node.types.invocations import RawInvocationId, id_text
-from restate_node.types.offsets import Lsn
-from restate_node.types.partitions import Partition
 from restate_node.types.rules import Limits
 from restate_node.types.scopes import levels_of
-from restate_node.types.wal import Envelope
-
-SLOT_KEPT_MS_MAX: Final = 55
-"""Simulated handlers retry soon. With this, some of them free their slots meanwhile."""
 
 
 class FlowProbe:
@@ -38,45 +21,14 @@ class FlowProbe:
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder
         self._applied: dict[int, int] = {}
-        self._written: list[Mutation] = []
         self._stages: dict[RawInvocationId, Stage] = {}
 
-    def substitutions(self) -> list[Substitution]:
-        return [
-            Substitution(replay, "apply", self._watch_records),
-            Substitution(Transaction, "put", self._watch_rows),
-            Substitution(run, "SLOT_KEPT_MS_MAX", lambda _: SLOT_KEPT_MS_MAX),
-        ]
-
-    def _watch_records(self, inner: Apply) -> Apply:
-        @wraps(inner)
-        def apply(
-            partition: Partition,
-            codec: JournalCodec,
-            lsn: Lsn,
-            envelope: Envelope,
-            transaction: Transaction,
-        ) -> list[Effect]:
-            self._written.clear()
-            effects = inner(partition, codec, lsn, envelope, transaction)
-            if lsn > self._applied.get(partition.id, 0):
-                self._applied[partition.id] = lsn
-                self._tell(partition.id, envelope.at_ms)
-            return effects
-
-        return apply
-
-    def _watch_rows(self, inner: Put) -> Put:
-        @wraps(inner)
-        def put(transaction: Transaction, mutations: Iterable[Mutation]) -> None:
-            rows = list(mutations)
-            self._written += rows
-            inner(transaction, rows)
-
-        return put
-
-    def _tell(self, partition: int, record_ms: int) -> None:
-        for key, raw in self._written:
+    def __call__(self, record: AppliedRecord) -> None:
+        *_, partition, lsn = record.where
+        if lsn <= self._applied.get(partition, 0):
+            return
+        self._applied[partition], record_ms = lsn, record.envelope.at_ms
+        for key, raw in record.written:
             if key.startswith(RULE):
                 self._tell_rule(partition, key[KIND_BYTES:].decode(), raw)
             elif key.startswith(INVOCATION) and raw is not None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 from restate_node.sim.history import Event, History
-from restate_node.sim.story import tell
 from restate_node.sim.timeline import Timeline
 
 
@@ -24,7 +23,7 @@ class Recorder:
     def add(self, event: Event) -> None:
         """See `History.add`."""
         self.history.add(event)
-        self.timeline.add(event.at, *tell(event))
+        self.timeline.add(event.at, *event.line())
 
     def next_number(self) -> int:
         """A number for a new reader or call, unique in the run."""

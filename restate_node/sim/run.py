@@ -44,11 +44,10 @@ from restate_node.sim.nemesis_strain import CLOCKS_APART_SECONDS, WrongClock, pl
 from restate_node.sim.operating.console import Console
 from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
-from restate_node.sim.probes import dump_state, probes
+from restate_node.sim.probes import Probes, RecordProbe, dump_state
+from restate_node.sim.probes_arrivals import arrival_probe
 from restate_node.sim.probes_flow import FlowProbe
-from restate_node.sim.probes_ingestion import ingestion_probe
 from restate_node.sim.probes_invocations import JournalProbe
-from restate_node.sim.probes_schedules import schedule_probe
 from restate_node.sim.recorder import Recorder
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
@@ -185,16 +184,17 @@ class SimulatedRun:
         return Handlers(self.recorder, book, rng, now_ms, skew_seconds, may_pause=may_pause)
 
     def substitutions(self) -> list[Substitution]:
-        """What has to be in place for this run."""
-        pace = self.scenario.pace.substitutions()
-        pace += self.stage.load.substitutions() if self.stage.load else []
-        journals = JournalProbe(self.recorder).substitutions() if self.stage.load else []
-        journals += [schedule_probe(self.recorder)] if self.scenario.has_schedules else []
-        if self.stage.load and self.stage.load.limits_seed is not None:
-            journals += FlowProbe(self.recorder).substitutions()
+        """The probes, the ambush and the changed constants of this run."""
+        others = [*self.ambush.substitutions(), *self.scenario.pace.substitutions()]
+        probes: list[RecordProbe] = []
+        if (load := self.stage.load) is not None:
+            others += [*load.substitutions(), arrival_probe(self.recorder)]
+            probes.append(JournalProbe(self.recorder))
+            if load.limits_seed is not None:
+                probes.append(FlowProbe(self.recorder))
         if self.scenario.has_ingestion:
-            journals += [ingestion_probe(self.recorder), *ingestion.SMALL_SIZES]
-        return [*probes(self.recorder), *journals, *self.ambush.substitutions(), *pace]
+            others += ingestion.SMALL_SIZES
+        return [*Probes(self.recorder, probes).substitutions(), *others]
 
     async def main(self) -> None:
         self._tell_rule()

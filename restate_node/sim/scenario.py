@@ -17,7 +17,7 @@ from random import Random
 from typing import Final
 
 from restate_node.roles.worker import log_trimmer, replay, snapshots
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.sim.load import Load
 from restate_node.types.options import DurabilityMode
 
@@ -59,11 +59,11 @@ class Pace:
     def substitutions(self) -> list[Substitution]:
         """Constants of the product, for the time of a run."""
         return [
-            Substitution(replay, "FLUSH_INTERVAL_S", lambda _: self.flush),
-            Substitution(snapshots, "CHECK_INTERVAL_S", lambda _: self.snapshot_check),
-            Substitution(snapshots, "REFRESH_INTERVAL_S", lambda _: self.repository_look),
-            Substitution(log_trimmer, "PROPOSE_INTERVAL_S", lambda _: self.durability),
-            Substitution(log_trimmer, "ROUNDS_PER_TRIM", lambda _: 1),
+            replaced(replay, "FLUSH_INTERVAL_S", self.flush),
+            replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
+            replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_look),
+            replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),
+            replaced(log_trimmer, "ROUNDS_PER_TRIM", 1),
         ]
 
 

@@ -63,7 +63,7 @@ class WorldOptions:
 
     @property
     def forms(self) -> Formation:
-        """How the cluster comes into being; as the manual shows it unless something else is set."""
+        """How the cluster forms. The default is the procedure of the manual."""
         return self.formation or plain(self.hosts)
 
 
@@ -112,7 +112,7 @@ OnFinding = Callable[[str], None]
 
 @dataclass(slots=True)
 class World:
-    """The machines, and the cluster on them. Implements `injection.Machines`."""
+    """The machines, and the cluster on them."""
 
     loop: SimLoop
     options: WorldOptions
@@ -176,6 +176,7 @@ class World:
     # ------------------------------------------------------------ processes
 
     def start(self, host: str) -> None:
+        """Start a process on the host, unless one runs."""
         machine = self.machines[host]
         machine.wanted = True
         if machine.incarnation is not None and machine.incarnation.alive:
@@ -187,6 +188,7 @@ class World:
         self._processes.append(self.loop.spawn(machine.incarnation, process, "node"))
 
     def crash(self, host: str, death: Death) -> None:
+        """End the host's process. It stays down until `start`."""
         machine = self.machines[host]
         machine.wanted = False
         self._bury(machine, death, death.value)
@@ -230,7 +232,7 @@ class World:
             self.recorder.add(CopyDamaged(self.recorder.now(), host, where))
 
     def lose_store(self, host: str) -> None:
-        """All of it, or the newest of what was synced."""
+        """Cut the power, and delete the log server's database, or its newest synced writes."""
         self.crash(host, Death.POWER_LOST)
         medium = self.medium(host)
         if medium.coin() or not medium.damage_log(LOG_STORE):
@@ -243,6 +245,7 @@ class World:
         self.loop.call_later(seconds, action, context=_WORLD)
 
     def excuse(self, host: str, excused: bool) -> None:
+        """Set whether a fault explains errors of the host's processes, so that they are allowed."""
         self.machines[host].excuses += 1 if excused else -1
 
     def is_excused(self, life: str) -> bool:
@@ -283,12 +286,9 @@ class World:
             objects=self.bucket.mount(incarnation) if self.options.scenario.snapshots else None,
             services=self.services.mount(incarnation),
         )
-        node = machine.node = Node(self._node_options(machine.name), ports, machine.name)
+        options = resolve(node_options(machine.name, self.options), machine.name)
+        node = machine.node = Node(options, ports, machine.name)
         return node
-
-    def _node_options(self, host: str) -> NodeOptions:
-        options = node_options(host, self.options)
-        return resolve(options, host)
 
     async def _greet(self, machine: Host, incarnation: Incarnation, node: Node) -> None:
         await node.ready.until(bool)

@@ -16,7 +16,7 @@ from restate_node.sim.checkers import one_cluster
 from restate_node.sim.formation import SHARED_NAME, EarlyDeath, Formation, choose
 from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.mutants.catalog import MUTANTS
-from restate_node.sim.mutants.forming import FORMING_MUTANTS
+from restate_node.sim.mutants.forming import hasty_founder, name_is_one_node
 from restate_node.sim.recorder import Recorder
 from restate_node.sim.timeline import Timeline
 from restate_node.sim.world import World, WorldOptions
@@ -105,7 +105,7 @@ def test_a_late_answer_does_not_replace_newer_words(seed: int) -> None:
     assert form(CASES["own address first, auto-provision on all"], seed) == []
 
 
-@pytest.mark.parametrize("name", [mutant.name for mutant in FORMING_MUTANTS])
+@pytest.mark.parametrize("name", [mutant.name for mutant in (name_is_one_node, hasty_founder)])
 def test_planted_bugs_are_found(name: str) -> None:
     """Goal: these checks have teeth. How: seeds until one fails."""
     with substituted(MUTANTS[name].substitutions):

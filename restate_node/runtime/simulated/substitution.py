@@ -12,6 +12,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+Original = Callable[..., Any]
+"""The function that a substitute replaces."""
+
 
 @dataclass(frozen=True, slots=True)
 class Substitution:
@@ -20,6 +23,23 @@ class Substitution:
     owner: Any
     name: str
     make: Callable[[Any], Any]
+
+
+def replaced(owner: Any, name: str, value: object) -> Substitution:
+    """`value` replaces the attribute."""
+    return Substitution(owner, name, lambda _: value)
+
+
+def around(owner: Any, name: str, substitute: Callable[..., Any]) -> Substitution:
+    """`substitute` gets each call, with the original function before the arguments."""
+
+    def make(original: Original) -> Original:
+        def call(*arguments: object, **named: object) -> Any:
+            return substitute(original, *arguments, **named)
+
+        return call
+
+    return Substitution(owner, name, make)
 
 
 @contextmanager

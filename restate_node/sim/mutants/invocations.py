@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -14,41 +14,34 @@ from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import patch_state, progress
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.invocation_table import InvocationRecord, Stage
-from restate_node.protocol.partition.machine import JournalCodec, Machine
-from restate_node.protocol.partition.tables import Mutation, StateOwner, TableReader
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.worker import leader_work, outbox, replay
 from restate_node.roles.worker.outbox import Outbox
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.term import Term
 from restate_node.roles.worker.timers import Timers
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.simulated.substitution import Substitution
-from restate_node.sim.mutant import Mutant
-from restate_node.sim.probes import Apply
+from restate_node.runtime.simulated.substitution import Original
+from restate_node.sim.mutant import mutant
 from restate_node.types.invocations import RawInvocationId
 from restate_node.types.journal import Entry, MessageType
 from restate_node.types.offsets import Lsn
-from restate_node.types.partitions import Partition
 from restate_node.types.records import RecordBatch
-from restate_node.types.wal import AttemptProgress, Envelope
+from restate_node.types.wal import AttemptProgress
 
 EARLY_MS: Final = 900
 
 
-def _reports_without_dedup(inner: Apply) -> Apply:
-    def apply(
-        partition: Partition,
-        codec: JournalCodec,
-        lsn: Lsn,
-        envelope: Envelope,
-        transaction: Transaction,
-    ) -> list[Effect]:
-        if isinstance(envelope.command, AttemptProgress):
-            envelope = msgspec.structs.replace(envelope, dedup=None)
-        return inner(partition, codec, lsn, envelope, transaction)
-
-    return apply
+@mutant(replay, "apply")
+def effect_applied_twice(inner: Original, *arguments: Any) -> list[Effect]:
+    """Reports of attempts count as new, however often and from whichever leader they come: the
+    journal has their commands twice (P4, P10).
+    """
+    *place, envelope, transaction = arguments
+    if isinstance(envelope.command, AttemptProgress):
+        envelope = msgspec.structs.replace(envelope, dedup=None)
+    return inner(*place, envelope, transaction)
 
 
 class FastClock:
@@ -64,11 +57,10 @@ class FastClock:
         return self._clock.monotonic()
 
 
-def _hasty_timers(inner: type[Timers]) -> Callable[..., Timers]:
-    def make(store: PartitionStore, term: Term, clock: Clock) -> Timers:
-        return inner(store, term, FastClock(clock))
-
-    return make
+@mutant(leader_work, "Timers")
+def timer_early(inner: Original, store: PartitionStore, term: Term, clock: Clock) -> Timers:
+    """Timers fire almost a second before their time (P7)."""
+    return inner(store, term, FastClock(clock))
 
 
 class CarelessAppender:
@@ -89,102 +81,57 @@ def _ignore(_: Lsn | AppendFailed) -> None:
     """Drops the result of the append."""
 
 
-FindAppender = Callable[[Outbox, asyncio.TaskGroup, int], Awaitable[Any]]
+@mutant(Outbox, "_appender")
+async def lost_outbox_message(
+    inner: Original, outbox: Outbox, group: asyncio.TaskGroup, partition_key: int
+) -> Any:
+    """Messages leave the outbox when they were sent, before they are in the log that they are
+    for: a leader that dies takes them along (V3, P7).
+    """
+    return CarelessAppender(await inner(outbox, group, partition_key))
 
 
-def _careless_outbox(inner: FindAppender) -> FindAppender:
-    async def appender(outbox: Outbox, group: asyncio.TaskGroup, partition_key: int) -> Any:
-        return CarelessAppender(await inner(outbox, group, partition_key))
-
-    return appender
-
-
-Stop = Callable[[Machine, RawInvocationId, InvocationRecord, Stage], InvocationRecord]
-
-
-def _suspending_frees_the_key(inner: Stop) -> Stop:
-    pass_on: Any = vars(lifecycle)["_pass_on"]
-
-    def stop(
-        machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
-    ) -> InvocationRecord:
-        stopped = inner(machine, invocation, record, stage)
-        if record.target.kind.is_exclusive:
-            pass_on(machine, invocation, stopped, lifecycle.owner_of(invocation, record))
-        return stopped
-
-    return stop
+@mutant(progress, "stop")
+def lock_released_early(
+    inner: Original,
+    machine: Machine,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    stage: Stage,
+) -> InvocationRecord:
+    """An object's key is free while its holder is suspended: another call works with the same
+    state (P5, P10).
+    """
+    stopped = inner(machine, invocation, record, stage)
+    if record.target.kind.is_exclusive:
+        vars(lifecycle)["_pass_on"](
+            machine, invocation, stopped, lifecycle.owner_of(invocation, record)
+        )
+    return stopped
 
 
-def _every_key_is_free(_: TableReader, owner: StateOwner) -> RawInvocationId | None:
-    del owner
-    return None
+@mutant(patch_state, "read_lock")
+def patch_under_handler(*_: object) -> None:
+    """A state patch takes effect while a handler holds the object's key (P5)."""
 
 
-def _no_step_is_open(*_: object) -> None:
-    """No step counts as open."""
+@mutant(session, "open_step")
+def suspended_for_itself(*_: object) -> None:
+    """An invocation is suspended until a step of its own has a result, which only its next
+    attempt can bring (V3).
+    """
 
 
-WriteEntry = Callable[[RawInvocationId, int, Entry, int], Mutation]
+@mutant(lifecycle, "write_entry")
+def journal_entry_overwritten(
+    inner: Original, invocation: RawInvocationId, index: int, entry: Entry, at_ms: int
+) -> Mutation:
+    """The end of a sleep takes the place of the entry before it (P4)."""
+    place = index - 1 if entry.kind == MessageType.SLEEP_COMPLETION else index
+    return inner(invocation, place, entry, at_ms)
 
 
-def _sleeps_end_in_place(inner: WriteEntry) -> WriteEntry:
-    """The end of a sleep is written over what stands before it."""
-
-    def write_entry(invocation: RawInvocationId, index: int, entry: Entry, at_ms: int) -> Mutation:
-        place = index - 1 if entry.kind == MessageType.SLEEP_COMPLETION else index
-        return inner(invocation, place, entry, at_ms)
-
-    return write_entry
-
-
-def _no_pieces(*_: object) -> list[bytes]:
+@mutant(outbox, "pieces_of")
+def reference_without_value(*_: object) -> list[bytes]:
+    """A message to another partition refers to a large value, but its pieces stay behind."""
     return []
-
-
-INVOCATION_MUTANTS: Final = (
-    Mutant(
-        "effect-applied-twice",
-        "reports of attempts count as new, however often and from whichever leader they come: the "
-        "journal has their commands twice (P4, P10)",
-        (Substitution(replay, "apply", _reports_without_dedup),),
-    ),
-    Mutant(
-        "timer-early",
-        f"timers fire {EARLY_MS} ms before their time (P7)",
-        (Substitution(leader_work, "Timers", _hasty_timers),),
-    ),
-    Mutant(
-        "lost-outbox-message",
-        "messages leave the outbox when they were sent, before they are in the log that they are "
-        "for: a leader that dies takes them along (V3, P7)",
-        (Substitution(Outbox, "_appender", _careless_outbox),),
-    ),
-    Mutant(
-        "reference-without-value",
-        "a message to another partition refers to a large value, but its pieces stay behind",
-        (Substitution(outbox, "pieces_of", lambda _: _no_pieces),),
-    ),
-    Mutant(
-        "lock-released-early",
-        "an object's key is free while its holder is suspended: another call works with the same "
-        "state (P5, P10)",
-        (Substitution(progress, "stop", _suspending_frees_the_key),),
-    ),
-    Mutant(
-        "suspended-for-itself",
-        "an invocation is suspended until a step of its own has a result, which only its next "
-        "attempt can bring (V3)",
-        (Substitution(session, "open_step", lambda inner: _no_step_is_open),),
-    ),
-    Mutant(
-        "patch-under-handler",
-        "a state patch takes effect while a handler holds the object's key (P5)",
-        (Substitution(patch_state, "read_lock", lambda inner: _every_key_is_free),),
-    ),
-    Mutant(
-        "journal-entry-overwritten",
-        "the end of a sleep takes the place of the entry before it (P4)",
-        (Substitution(lifecycle, "write_entry", _sleeps_end_in_place),),
-    ),
-)

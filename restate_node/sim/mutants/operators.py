@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from restate_node.protocol.invocation.awaiting import Known
 from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import operate, progress, restart
 from restate_node.protocol.partition.invocation_table import InvocationRecord, Stage
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.tables import TableReader
-from restate_node.runtime.simulated.substitution import Substitution, substituted
-from restate_node.sim.mutant import Mutant
-from restate_node.types.invocations import Outcome, RawInvocationId, Success
+from restate_node.runtime.simulated.substitution import (
+    Original,
+    replaced,
+    substituted,
+)
+from restate_node.sim.mutant import mutant
+from restate_node.types.invocations import RawInvocationId, Success
 from restate_node.types.journal import (
     CANCEL_SIGNAL,
     AwaitPoint,
@@ -22,115 +24,53 @@ from restate_node.types.journal import (
     SignalIndex,
 )
 
-ReadInvocation = Callable[[TableReader, RawInvocationId], InvocationRecord | None]
+
+@mutant(progress, "read_invocation")
+def late_report_counts(
+    inner: Original, tables: TableReader, invocation: RawInvocationId
+) -> InvocationRecord | None:
+    """What the last run of a paused or killed invocation still reports is taken for new (P11)."""
+    record = inner(tables, invocation)
+    if record is None or record.stage not in (Stage.PAUSED, Stage.COMPLETED):
+        return record
+    return record.with_(stage=Stage.INVOKED, run=record.run - 1)
 
 
-def _late_reports_count(inner: ReadInvocation) -> ReadInvocation:
-    """A stopped run counts as running."""
-
-    def read(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
-        record = inner(tables, invocation)
-        if record is None or record.stage not in (Stage.PAUSED, Stage.COMPLETED):
-            return record
-        return record.with_(stage=Stage.INVOKED, run=record.run - 1)
-
-    return read
-
-
-Stop = Callable[[Machine, RawInvocationId, InvocationRecord, Stage], InvocationRecord]
-
-
-def _nothing_stops(inner: Stop) -> Stop:
-    del inner
-    return lambda machine, invocation, record, stage: record
+@mutant(operate, "stop")
+def pause_is_only_said(*arguments: Any) -> InvocationRecord:
+    """An operator gets the answer that an invocation is paused, but it continues (P13)."""
+    *_, record, _stage = arguments
+    return record
 
 
 def _kept(*key: object) -> None:
     """The value is dropped."""
 
 
-Complete = Callable[[Machine, RawInvocationId, InvocationRecord, Outcome], None]
+@mutant(operate, "complete")
+def killed_keeps_key(inner: Original, *arguments: object) -> None:
+    """A killed invocation never releases the key of its object (V3)."""
+    with substituted([replaced(lifecycle, "_pass_on", _kept)]):
+        inner(*arguments)
 
 
-def _dead_hands_hold(inner: Complete) -> Complete:
-    """A killed invocation keeps the key of its object."""
-    keeps = Substitution(lifecycle, "_pass_on", lambda _: _kept)
-
-    def complete(
-        machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
-    ) -> None:
-        with substituted([keeps]):
-            inner(machine, invocation, record, outcome)
-
-    return complete
+@mutant(lifecycle, "wakes")
+def cancel_wakes_nobody(
+    inner: Original, point: AwaitPoint, arrived: NotificationId, known: Known
+) -> bool:
+    """A suspended invocation does not get the signal to cancel (P10)."""
+    return arrived != SignalIndex(CANCEL_SIGNAL) and inner(point, arrived, known)
 
 
-Wakes = Callable[[AwaitPoint, NotificationId, Known], bool]
+@mutant(lifecycle, "respond")
+def attach_loses_outcome(inner: Original, *arguments: object) -> None:
+    """An invocation that attached to another one gets its end without the outcome (P12)."""
+    *receiver, kind, outcome = arguments
+    if kind is MessageType.ATTACH_INVOCATION_COMPLETION:
+        outcome = Success(b"")
+    inner(*receiver, kind, outcome)
 
 
-def _sleeps_on(inner: Wakes) -> Wakes:
-    """The signal to cancel does not wake a suspended invocation."""
-    stop = SignalIndex(CANCEL_SIGNAL)
-    return lambda point, arrived, known: arrived != stop and inner(point, arrived, known)
-
-
-Respond = Callable[[Machine, RawInvocationId, int, MessageType, Outcome | None], None]
-
-
-def _ended_somehow(inner: Respond) -> Respond:
-    """A caller that waits for an invocation gets its end without the outcome."""
-
-    def respond(
-        machine: Machine,
-        waiter: RawInvocationId,
-        completion: int,
-        kind: MessageType,
-        outcome: Any,
-    ) -> None:
-        if kind is MessageType.ATTACH_INVOCATION_COMPLETION:
-            outcome = Success(b"")
-        inner(machine, waiter, completion, kind, outcome)
-
-    return respond
-
-
-Begin = Callable[..., InvocationRecord | None]
-
-
-def _begins_nothing(inner: Begin) -> Begin:
-    del inner
-    return lambda *_: None
-
-
-OPERATOR_MUTANTS: Final = (
-    Mutant(
-        "late-report-counts",
-        "what the last run of a paused or killed invocation still reports is taken for new (P11)",
-        (Substitution(progress, "read_invocation", _late_reports_count),),
-    ),
-    Mutant(
-        "attach-loses-outcome",
-        "an invocation that attached to another one gets its end without the outcome (P12)",
-        (Substitution(lifecycle, "respond", _ended_somehow),),
-    ),
-    Mutant(
-        "pause-is-only-said",
-        "an operator gets the answer that an invocation is paused, but it continues (P13)",
-        (Substitution(operate, "stop", _nothing_stops),),
-    ),
-    Mutant(
-        "restart-is-only-said",
-        "an operator gets the answer that an invocation was restarted, but none begins (P9)",
-        (Substitution(restart, "begin", _begins_nothing),),
-    ),
-    Mutant(
-        "killed-keeps-key",
-        "a killed invocation never releases the key of its object (V3)",
-        (Substitution(operate, "complete", _dead_hands_hold),),
-    ),
-    Mutant(
-        "cancel-wakes-nobody",
-        "a suspended invocation does not get the signal to cancel (P10)",
-        (Substitution(lifecycle, "wakes", _sleeps_on),),
-    ),
-)
+@mutant(restart, "begin")
+def restart_is_only_said(*_: object) -> None:
+    """An operator gets the answer that an invocation was restarted, but none begins (P9)."""

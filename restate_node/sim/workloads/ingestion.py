@@ -16,7 +16,7 @@ from restate_node.node.edges import ingress_api
 from restate_node.protocol.ingestion import calls, stream
 from restate_node.protocol.partition.commands import ingest
 from restate_node.roles.worker import ingestion
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.substitution import replaced
 from restate_node.sim.history_ingestion import OffsetsCommitted
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
@@ -29,10 +29,10 @@ ANONYMOUS_PROBABILITY: Final = 0.2
 PAUSE_SECONDS: Final = 0.5
 PRODUCER_HEADER: Final = "producer"
 SMALL_SIZES: Final = (
-    Substitution(stream, "BURST_RECORDS", lambda _: 3),
-    Substitution(calls, "OFFSETS_PER_BUCKET", lambda _: 2),
-    Substitution(ingest, "CHUNK_CALLS_MAX", lambda _: 2),
-    Substitution(ingestion, "BACKLOG_BYTES_MAX", lambda _: 600),
+    replaced(stream, "BURST_RECORDS", 3),
+    replaced(calls, "OFFSETS_PER_BUCKET", 2),
+    replaced(ingest, "CHUNK_CALLS_MAX", 2),
+    replaced(ingestion, "BACKLOG_BYTES_MAX", 600),
 )
 """With them, a few records make a burst, a backlog of several chunks, and a full backlog."""
 _HEADERS: Final = ((b"content-type", b"application/grpc"),)
