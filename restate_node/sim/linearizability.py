@@ -129,35 +129,26 @@ def check_register(
 ) -> Finding:
     """Search for instants that explain the results of one key."""
     search = Search(operations, initial, configurations_max)
-    for _, kind, index in events_of(operations):
-        match kind:
-            case Event.CALL:
-                search.call(index)
-            case Event.RETURN:
-                verdict = search.complete(index)
-                if verdict is not Verdict.LINEARIZABLE:
-                    return Finding(key, verdict, operations[index], search.states_before)
+    for _, is_return, index in events_of(operations):
+        if not is_return:
+            search.call(index)
+        elif (verdict := search.complete(index)) is not Verdict.LINEARIZABLE:
+            return Finding(key, verdict, operations[index], search.states_before)
     return Finding(key, Verdict.LINEARIZABLE)
 
 
-class Event(Enum):
-    # In this order at equal times: then operations that touch count as concurrent, which is the
-    # weaker condition, and so never a false violation.
-    CALL = 0
-    RETURN = 1
-
-
-def events_of(operations: Sequence[Operation]) -> list[tuple[float, Event, int]]:
-    """Calls and returns in order of time."""
-    events: list[tuple[float, Event, int]] = []
+def events_of(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
+    """Calls (False) and returns (True) in order of time. At equal times calls come first, so
+    operations that touch count as concurrent. This weaker condition causes no false violation.
+    """
+    events: list[tuple[float, bool, int]] = []
     for index, operation in enumerate(operations):
         if operation.returned_at is not None:
-            events.append((operation.called_at, Event.CALL, index))
-            events.append((operation.returned_at, Event.RETURN, index))
+            events.append((operation.called_at, False, index))
+            events.append((operation.returned_at, True, index))
         elif not isinstance(operation.request, Read):
-            events.append((operation.called_at, Event.CALL, index))
-    events.sort(key=lambda event: (event[0], event[1].value, event[2]))
-    return events
+            events.append((operation.called_at, False, index))
+    return sorted(events)
 
 
 Configuration: TypeAlias = tuple[Value, int]

@@ -158,7 +158,7 @@ class SimulatedRun:
         """Clients for a node that became ready; they live and die with it."""
         if self.stage.writing:
             for client in (*CLIENTS, *(INVOKING if self.stage.load is not None else ())):
-                self._spawn(life, client.run(life, self.stage), client.name)
+                self._spawn(life, client(life, self.stage), client.__module__)
             if self.stage.load is not None and self.scenario.has_schedules:
                 self._spawn(life, self._schedule_load().run(life, self.stage), "schedules")
             if self.stage.load is not None and self.scenario.has_ingestion:

@@ -19,8 +19,9 @@ from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field, replace
 from random import Random
-from typing import Final
+from typing import Concatenate, Final, ParamSpec
 
+from restate_node.bifrost.log import Bifrost
 from restate_node.node.config.resolution import resolve
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
@@ -34,7 +35,7 @@ from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.sim.bucket_watch import BucketWatch
 from restate_node.sim.formation import SHARED_NAME, Formation, name_service, plain
-from restate_node.sim.history import CopyDamaged, NodeEnded, NodeReady, NodeStarted
+from restate_node.sim.history import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
 from restate_node.sim.recorder import Recorder
 from restate_node.sim.scenario import DESTINATION, PLAIN, Scenario
 from restate_node.types.nodes import Role
@@ -47,6 +48,7 @@ PORT: Final = 5122
 LOG_STORE: Final = log_store.DIRECTORY
 RECORDS: Final = log_store.DATA
 
+_Fields = ParamSpec("_Fields")
 _WORLD: Final = Context()
 """The context of the world's own tasks, which belong to no process."""
 
@@ -83,6 +85,20 @@ class NodeLife:
     @property
     def host(self) -> str:
         return self.incarnation.host
+
+    @property
+    def bifrost(self) -> Bifrost:
+        assert self.node.bifrost is not None, "a ready node has a log"
+        return self.node.bifrost
+
+    def record(
+        self,
+        kind: Callable[Concatenate[float, str, _Fields], Event],
+        *fields: _Fields.args,
+        **named: _Fields.kwargs,
+    ) -> None:
+        """Record an event that this process observes now."""
+        self.recorder.add(kind(self.recorder.now(), self.name, *fields, **named))
 
 
 @dataclass(slots=True)

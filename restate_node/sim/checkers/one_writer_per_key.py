@@ -20,9 +20,9 @@ from restate_node.sim.linearizability import (
     Read,
     Request,
     Value,
-    Verdict,
     Write,
     check,
+    violations,
 )
 
 EMPTY = ""
@@ -31,9 +31,7 @@ YES = "yes"
 
 def find(history: History) -> Iterator[str]:
     yield from _interleaved(history)
-    for finding in check(_operations(history), initial=EMPTY):
-        if finding.verdict is not Verdict.LINEARIZABLE:
-            yield str(finding)
+    yield from map(str, violations(check(_operations(history), initial=EMPTY)))
 
 
 def _interleaved(history: History) -> Iterator[str]:

@@ -6,14 +6,12 @@ from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history import History, RegisterCalled, RegisterUsed
-from restate_node.sim.linearizability import Operation, Verdict, check
+from restate_node.sim.linearizability import Operation, check, violations
 
 
 def find(history: History) -> Iterator[str]:
     """Also reports a search without a result, because it proves nothing."""
-    for finding in check(_operations(history)):
-        if finding.verdict is not Verdict.LINEARIZABLE:
-            yield str(finding)
+    yield from map(str, violations(check(_operations(history))))
 
 
 def _operations(history: History) -> list[Operation]:

@@ -98,7 +98,7 @@ async def set_configuration(desk: Desk) -> str:
 
 
 async def read_configuration(console: Console) -> ClusterConfiguration:
-    """`config get`. Raises Refused."""
+    """`config get`. Raises OperationRefused."""
     answer = await console.call(
         ClusterCtrlSvc.GetClusterConfiguration, ctrl.GetClusterConfigurationRequest()
     )
@@ -110,7 +110,7 @@ async def read_configuration(console: Console) -> ClusterConfiguration:
 async def write_configuration(
     console: Console, wanted: ClusterConfiguration, *, force: bool
 ) -> None:
-    """`config set`. Raises Refused."""
+    """`config set`. Raises OperationRefused."""
     if force:
         forced = operator.SetConfigurationRequest(configuration=wanted, force=True)
         await console.call(OperatorSvc.SetConfiguration, forced)
@@ -145,7 +145,7 @@ async def set_storage_state(desk: Desk) -> str:
 
 
 async def change_storage_state(console: Console, node: Node, state: StorageState) -> None:
-    """With all checks. Raises Refused."""
+    """With all checks. Raises OperationRefused."""
     _refuse(unsafe_storage_change(node, state))
     request = operator.PlanStorageStatesRequest(nodes=[node.id], storage_state=state.value)
     plan = await console.call(OperatorSvc.PlanStorageStates, request)
@@ -173,7 +173,7 @@ async def set_worker_state(desk: Desk) -> str:
 
 
 async def change_worker_state(console: Console, node: Node, state: WorkerState) -> None:
-    """With all checks. Raises Refused."""
+    """With all checks. Raises OperationRefused."""
     _refuse(unsafe_worker_change(node, state))
     request = operator.PlanWorkerStatesRequest(nodes=[node.id], worker_state=state.value)
     plan = await console.call(OperatorSvc.PlanWorkerStates, request)
@@ -182,7 +182,7 @@ async def change_worker_state(console: Console, node: Node, state: WorkerState) 
 
 
 async def remove_node(desk: Desk) -> str:
-    """Members that hold something, as all of these do, must not go."""
+    """The removal must be refused, because all these members hold data."""
     nodes, logs = await read_nodes(desk.console), await read_logs(desk.console)
     node = desk.console.rng.choice(nodes.members())
     reason = unsafe_removal(node, logs)
@@ -193,7 +193,7 @@ async def remove_node(desk: Desk) -> str:
 
 
 async def edit_node(console: Console, judged: Node, change: Callable[[Node], Node]) -> None:
-    """Swap the entry of that life of a node. Raises Refused."""
+    """Replace the entry of that generation of a node. Raises OperationRefused."""
 
     def changed(nodes: NodesConfiguration) -> NodesConfiguration | None:
         present = nodes.find(judged.current_generation)
@@ -368,7 +368,7 @@ def _with_leadership(present: EpochMetadata, policy: LeadershipPolicy) -> EpochM
 
 
 async def nonsense(desk: Desk) -> str:
-    """What must be refused, with a status, by every node and at any time."""
+    """Send a request that every node must refuse with a status, at any time."""
     method, request = desk.console.rng.choice(NONSENSE)
     try:
         await desk.console.call(method, request)

@@ -62,10 +62,10 @@ class Console:
         self._found = found
         self._handlers: dict[str, dict[str, Any]] = {}
         self.tails_seen: dict[int, int] = {}
-        """By partition, where its log ended at the look before, if that told of all nodes."""
+        """The tail of each partition in the previous status, if that included all nodes."""
 
     async def call(self, method: UnaryMethod[Request, Response], request: Request) -> Response:
-        """The first answer of a node, tried one after the other. Raises Refused."""
+        """The first answer of a node, tried one after the other. Raises OperationRefused."""
         lives = self.world.lives
         self.rng.shuffle(lives)
         said = "no node is there"
@@ -79,10 +79,12 @@ class Console:
                 break
         raise OperationRefused(said)
 
-    async def read(self, key: str) -> bytes | None:
-        """An object of the metadata store. Raises Refused."""
+    async def read(self, key: str) -> bytes:
+        """An object of the metadata store. Raises OperationRefused."""
         found = await self.call(MetadataProxySvc.Get, GetRequest(key=key))
-        return found.value.bytes if found.HasField("value") else None
+        if not found.HasField("value"):
+            raise OperationRefused(f"there is no {key}")
+        return found.value.bytes
 
     async def edit(
         self,
@@ -91,11 +93,9 @@ class Console:
         encode: Callable[[Value], bytes],
         change: Callable[[Value], Value | None],
     ) -> bool:
-        """Read, change, swap; False when there is nothing to change. Raises Refused."""
+        """Read, change, swap; False when there is nothing to change. Raises OperationRefused."""
         for _ in range(EDIT_ATTEMPTS_MAX):
             before = await self.read(key)
-            if before is None:
-                raise OperationRefused(f"there is no {key}")
             changed = change(decode(before))
             if changed is None:
                 return False

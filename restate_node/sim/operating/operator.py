@@ -74,9 +74,9 @@ class Operator:
         if self._desk.losses is Losses.STORE:
             return
         if self._rng.random() < LEFT_OUT_PROBABILITY:
-            await self.give("drain", lambda: self._drain(WorkerState.DRAINING))
+            await self.give("drain", self._drain)
         if self._rng.random() < LEFT_OUT_PROBABILITY:
-            await self.give("take out", lambda: self._take_out(StorageState.READ_ONLY))
+            await self.give("take out", self._take_out)
 
     async def give(self, name: str, command: Callable[[], Awaitable[str]]) -> bool:
         """Run a command and record its result. True if it succeeded."""
@@ -108,13 +108,13 @@ class Operator:
             self._desk.declared_lost = None
         return "everything is as it was"
 
-    async def _drain(self, state: WorkerState) -> str:
-        node = await self._some_node()
+    async def _drain(self) -> str:
+        node, state = await self._some_node(), WorkerState.DRAINING
         await change_worker_state(self._desk.console, node, state)
         return f"{node.name} stays {state.value}"
 
-    async def _take_out(self, state: StorageState) -> str:
-        node = await self._some_node()
+    async def _take_out(self) -> str:
+        node, state = await self._some_node(), StorageState.READ_ONLY
         await change_storage_state(self._desk.console, node, state)
         return f"the log server of {node.name} stays {state.value}"
 

@@ -38,18 +38,18 @@ from restate_node.wire.pb.methods import ClusterCtrlSvc
 
 
 async def read_nodes(console: Console) -> NodesConfiguration:
-    """The newest nodes configuration. Raises Refused."""
-    return decode_nodes_configuration(await _object(console, NODES_CONFIGURATION_KEY))
+    """The newest nodes configuration. Raises OperationRefused."""
+    return decode_nodes_configuration(await console.read(NODES_CONFIGURATION_KEY))
 
 
 async def read_logs(console: Console) -> Logs:
-    """The newest chains. Raises Refused."""
-    return decode_logs(await _object(console, LOGS_KEY))
+    """The newest chains. Raises OperationRefused."""
+    return decode_logs(await console.read(LOGS_KEY))
 
 
 async def read_table(console: Console) -> PartitionTable:
-    """The newest partition table. Raises Refused."""
-    return decode_partition_table(await _object(console, PARTITION_TABLE_KEY))
+    """The newest partition table. Raises OperationRefused."""
+    return decode_partition_table(await console.read(PARTITION_TABLE_KEY))
 
 
 async def say_status(console: Console) -> None:
@@ -70,7 +70,7 @@ async def survey(console: Console) -> None:
         nodes, logs = await read_nodes(console), await read_logs(console)
         table = await read_table(console)
         epochs = {
-            partition: decode_epoch_metadata(await _object(console, epoch_metadata_key(partition)))
+            partition: decode_epoch_metadata(await console.read(epoch_metadata_key(partition)))
             for partition in sorted(table.partitions)
         }
     except OperationRefused:
@@ -103,13 +103,6 @@ def _replicas(world: World, partition: int) -> Iterator[tuple[int, ProcessorStat
         for status in worker.statuses() if worker else []:
             if status.partition == partition and me is not None:
                 yield me.id, status
-
-
-async def _object(console: Console, key: str) -> bytes:
-    found = await console.read(key)
-    if found is None:
-        raise OperationRefused(f"there is no {key}")
-    return found
 
 
 def _looks_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) -> bool:

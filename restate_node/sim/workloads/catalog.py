@@ -22,21 +22,21 @@ from restate_node.sim.workloads import (
 from restate_node.sim.workloads.workload import Client
 
 CLIENTS: Final[tuple[Client, ...]] = (
-    chain_watch.CLIENT,
-    partition_watch.CLIENT,
-    log_appends.CLIENT,
-    log_reads.CLIENT,
-    log_tails.CLIENT,
-    log_trims.CLIENT,
-    registers.CLIENT,
-    state_writes.CLIENT,
+    chain_watch.run,
+    partition_watch.run,
+    log_appends.run,
+    log_reads.run,
+    log_tails.run,
+    log_trims.run,
+    registers.run,
+    state_writes.run,
 )
 
 INVOKING: Final[tuple[Client, ...]] = (
-    registration.CLIENT,
-    invocations.CLIENT,
-    meddling.CLIENT,
-    limits.CLIENT,
-    register_patches.CLIENT,
+    registration.run,
+    invocations.run,
+    meddling.run,
+    limits.run,
+    register_patches.run,
 )
 """Clients in runs with invocations."""

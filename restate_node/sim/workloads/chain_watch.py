@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from restate_node.sim.history import ChainSeen, SegmentSeen
-from restate_node.sim.workloads.workload import Client, Stage
+from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import NodeLife
 from restate_node.types.logs import Chain, SealMarker
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     del stage
     logs = life.node.cache.logs
     told: dict[int, Chain] = {}
@@ -20,9 +18,7 @@ async def _run(life: NodeLife, stage: Stage) -> None:
             if told.get(log) == chain:
                 continue
             told[log] = chain
-            segments = tuple(_segments(chain))
-            now = life.recorder.now()
-            life.recorder.add(ChainSeen(now, life.name, value.version, log, segments))
+            life.record(ChainSeen, value.version, log, tuple(_segments(chain)))
         await logs.changed(revision)
 
 
@@ -31,6 +27,3 @@ def _segments(chain: Chain) -> list[SegmentSeen]:
         SegmentSeen(segment.index, segment.base_lsn, isinstance(segment, SealMarker))
         for segment in chain.segments
     ]
-
-
-CLIENT: Final = Client("chain watch", _run)

@@ -158,12 +158,6 @@ class Handlers:
             case ["child", steps]:
                 argument = json.dumps(steps).encode()
                 return _value(await ctx.call("Program", "run", "", argument))
-            case _:
-                return await self._step_with_others(ctx, name, step)
-
-    async def _step_with_others(self, ctx: Conversation, name: str, step: list[Any]) -> bytes:
-        """Steps that refer to other invocations."""
-        match step:
             case ["both", str(one), str(other)]:
                 ends = [
                     ctx.begin_call("Counter", "add", key, f"{name}/{place}".encode())[1]

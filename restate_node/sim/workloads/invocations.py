@@ -24,7 +24,7 @@ from restate_node.sim.history_invocations import (
 from restate_node.sim.workloads.book import OpenCall, Wish
 from restate_node.sim.workloads.handlers import DUE, outcome_text
 from restate_node.sim.workloads.wishes import Wishes
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.invocation_messages import AttachStatus
 from restate_node.types.invocations import Outcome, Success, id_text
@@ -112,7 +112,6 @@ class Caller:
         task.add_done_callback(lambda done: self._under_way.pop(done, None))
 
     def _call(self, wish: Wish) -> OpenCall:
-        recorder, name = self._life.recorder, self._life.name
         handler = self._life.node.cache.schema.value.handler(wish.service, wish.handler)
         assert handler is not None, f"{wish.service}/{wish.handler} is registered"
         request = CallRequest(
@@ -128,12 +127,11 @@ class Caller:
         if invocation.start_at_ms is not None:
             argument = f"{DUE}/{invocation.start_at_ms}/{wish.argument}".encode()
             invocation = msgspec.structs.replace(invocation, argument=argument)
-        number, me = recorder.next_number(), self._life.incarnation
+        number, me = self._life.recorder.next_number(), self._life.incarnation
         call = OpenCall(number, invocation, wish.waits, me, is_single=bool(wish.single))
         self._book.open[call.number] = call
-        where = (recorder.now(), name, call.number, id_text(invocation.id))
         what = (f"{wish.service}/{wish.handler}", wish.key, wish.argument, wish.single)
-        recorder.add(InvocationCalled(*where, *what))
+        self._life.record(InvocationCalled, number, id_text(invocation.id), *what)
         return call
 
     # ------------------------------------------------------------ one call
@@ -168,7 +166,7 @@ class Caller:
             assert attached.status is not AttachStatus.NOT_READY, (
                 "a waiting caller must not get NOT_READY"
             )
-            self._unknown(call)
+            self._life.record(InvocationUnknown, call.number)
             del self._book.open[call.number]
 
     async def _look_at(self, call: OpenCall) -> None:
@@ -181,7 +179,7 @@ class Caller:
         finally:
             self._wondering -= 1
         if attached.status is AttachStatus.NOT_FOUND:
-            self._unknown(call)
+            self._life.record(InvocationUnknown, call.number)
 
     # ------------------------------------------------------------ answers
 
@@ -196,22 +194,15 @@ class Caller:
             recorder.add(TimerSet(recorder.now(), name, due))
 
     def _answered(self, call: OpenCall, outcome: Outcome) -> None:
-        is_success = isinstance(outcome, Success)
         text = outcome_text(outcome)
-        recorder = self._life.recorder
-        where = (recorder.now(), self._life.name, call.number)
-        recorder.add(InvocationAnswered(*where, text, not is_success))
+        self._life.record(InvocationAnswered, call.number, text, not isinstance(outcome, Success))
         self._book.answered(call)
         target = call.invocation.target
         if (target.service, target.handler) == ("Register", "get"):
             self._book.values[target.key] = text
 
-    def _unknown(self, call: OpenCall) -> None:
-        recorder = self._life.recorder
-        recorder.add(InvocationUnknown(recorder.now(), self._life.name, call.number))
 
-
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     """Handle calls until the node ends. Open calls are completed even when no new ones start."""
     if stage.load is None:
         return
@@ -221,6 +212,3 @@ async def _run(life: NodeLife, stage: Stage) -> None:
         caller.adopt()
         caller.begin(may_invent=stage.writing)
         caller.wonder()
-
-
-CLIENT: Final = Client("invocations", _run)

@@ -12,7 +12,7 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import DeleteRule, NewLimits, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.sim.workloads.book import Book, Wish
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.rules import Rate
 
@@ -25,7 +25,7 @@ CHANGE_PROBABILITY: Final = 0.1
 PAUSE_SECONDS: Final = 0.4
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     node, load = life.node, stage.load
     assert load is not None and node.calls is not None, "a ready node in a run with invocations"
     if load.limits_seed is None:
@@ -59,6 +59,3 @@ async def _change_rules(flow: FlowControl, rng: Random) -> None:
     with suppress(MetadataError):
         await flow.put(list(map(PutRule, written, limits)))
         await flow.delete([DeleteRule(deleted)])
-
-
-CLIENT: Final = Client("limits", _run)

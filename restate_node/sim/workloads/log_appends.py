@@ -6,7 +6,6 @@ Every record is unique and names its writer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Final
 
 from restate_node.bifrost.appender import Appender, OpenSegment
@@ -14,7 +13,7 @@ from restate_node.bifrost.errors import AppendFailed
 from restate_node.sim.history import Acknowledged, AppendDropped, Appending
 from restate_node.sim.workloads.recording_loglet import recorded
 from restate_node.sim.workloads.sealing import seal_soon
-from restate_node.sim.workloads.workload import LOG, Client, Stage, pause
+from restate_node.sim.workloads.workload import LOG, Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import SegmentIndex
@@ -62,36 +61,24 @@ class LogWriter:
                 self._append(self._life.rng.randint(1, BATCH_RECORDS_MAX))
 
     async def _reopen(self, failed: SegmentIndex | None) -> OpenSegment:
-        bifrost = self._life.node.bifrost
-        assert bifrost is not None, "a ready node has a log"
-        return recorded(self._life, LOG, await bifrost.open_segment(LOG, failed))
+        return recorded(self._life, LOG, await self._life.bifrost.open_segment(LOG, failed))
 
     def _append(self, count: int) -> None:
-        recorder, name = self._life.recorder, self._life.name
-        payloads = [f"{name}/{self._written + i}".encode() for i in range(count)]
+        payloads = [f"{self._life.name}/{self._written + i}".encode() for i in range(count)]
         self._written += count
         self._under_way += 1
         for payload in payloads:
-            recorder.add(Appending(recorder.now(), name, LOG, payload))
-        self._appender.submit(pack(payloads), self._ended(payloads))
+            self._life.record(Appending, LOG, payload)
+        self._appender.submit(pack(payloads), lambda result: self._ended(payloads, result))
 
-    def _ended(self, payloads: list[bytes]) -> Callable[[Lsn | AppendFailed], None]:
-        recorder, name = self._life.recorder, self._life.name
-
-        def ended(result: Lsn | AppendFailed) -> None:
-            self._under_way -= 1
-            for index, payload in enumerate(payloads):
-                if isinstance(result, AppendFailed):
-                    reason = str(result)
-                    recorder.add(AppendDropped(recorder.now(), name, LOG, payload, reason))
-                else:
-                    recorder.add(Acknowledged(recorder.now(), name, LOG, result + index, payload))
-
-        return ended
+    def _ended(self, payloads: list[bytes], result: Lsn | AppendFailed) -> None:
+        self._under_way -= 1
+        for index, payload in enumerate(payloads):
+            if isinstance(result, AppendFailed):
+                self._life.record(AppendDropped, LOG, payload, str(result))
+            else:
+                self._life.record(Acknowledged, LOG, result + index, payload)
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     await LogWriter(life).run(stage)
-
-
-CLIENT: Final = Client("log appends", _run)

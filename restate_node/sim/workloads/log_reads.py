@@ -10,7 +10,7 @@ from typing import Final
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.read_cursor import Gap, RecordRun
 from restate_node.sim.history import GapRead, ReadEnded, ReadStarted, RecordRead
-from restate_node.sim.workloads.workload import LOG, Client, Stage
+from restate_node.sim.workloads.workload import LOG, Stage
 from restate_node.sim.world import NodeLife
 from restate_node.types.offsets import OLDEST_LSN, Lsn
 from restate_node.types.records import iterate
@@ -24,15 +24,11 @@ class ReadingClient:
     """One reader, starting at LSN 1."""
 
     def __init__(self, life: NodeLife) -> None:
-        bifrost = life.node.bifrost
-        assert bifrost is not None, "a ready node has a log"
-        self._bifrost = bifrost
         self._life = life
-        self._reader = bifrost.reader(LOG, OLDEST_LSN)
+        self._reader = life.bifrost.reader(LOG, OLDEST_LSN)
         self._number = life.recorder.next_number()
         self.position = OLDEST_LSN
-        now = life.recorder.now()
-        life.recorder.add(ReadStarted(now, life.name, self._number, LOG, OLDEST_LSN))
+        life.record(ReadStarted, self._number, LOG, OLDEST_LSN)
 
     async def step(self) -> None:
         """Record the next deliveries."""
@@ -40,38 +36,26 @@ class ReadingClient:
             match delivery:
                 case RecordRun(first, batch):
                     for lsn, record in enumerate(iterate(batch.body), first):
-                        self._took(lsn, bytes(record))
+                        self._life.record(RecordRead, self._number, LOG, lsn, bytes(record))
+                        self.position = Lsn(lsn + 1)
                 case Gap(first, last):
-                    self._skipped(first, Lsn(last + 1))
+                    self.position = Lsn(last + 1)
+                    self._life.record(GapRead, self._number, LOG, first, self.position)
 
     async def read_to_tail(self) -> None:
         """Find the tail, read everything below it, and record the end."""
         while True:
             try:
-                tail = (await self._bifrost.find_tail(LOG)).tail.lsn
+                tail = (await self._life.bifrost.find_tail(LOG)).tail.lsn
                 break
             except LogError:
                 await asyncio.sleep(RETRY_SECONDS)
         while self.position < tail:
             await self.step()
-        recorder = self._life.recorder
-        end = ReadEnded(recorder.now(), self._life.name, self._number, LOG, tail, True)
-        recorder.add(end)
-
-    def _took(self, lsn: int, payload: bytes) -> None:
-        recorder = self._life.recorder
-        where = (self._life.name, self._number, LOG)
-        recorder.add(RecordRead(recorder.now(), *where, lsn, payload))
-        self.position = Lsn(lsn + 1)
-
-    def _skipped(self, first: Lsn, end: Lsn) -> None:
-        recorder = self._life.recorder
-        where = (self._life.name, self._number, LOG)
-        recorder.add(GapRead(recorder.now(), *where, first, end))
-        self.position = end
+        self._life.record(ReadEnded, self._number, LOG, tail, True)
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     client = ReadingClient(life)
     while stage.writing:
         await client.step()
@@ -80,6 +64,3 @@ async def _run(life: NodeLife, stage: Stage) -> None:
 async def read_all(life: NodeLife) -> None:
     """Run the last reader of a node."""
     await ReadingClient(life).read_to_tail()
-
-
-CLIENT: Final = Client("log reads", _run)

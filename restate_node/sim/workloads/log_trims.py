@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.bifrost.errors import LogError
-from restate_node.sim.workloads.workload import LOG, Client, Stage, pause
+from restate_node.sim.workloads.workload import LOG, Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.offsets import Lsn
 
@@ -13,18 +13,13 @@ PAUSE_SECONDS: Final = 6.0
 LSN_WORTH_IT: Final = 100
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
-    bifrost = life.node.bifrost
-    assert bifrost is not None, "a ready node has a log"
+async def run(life: NodeLife, stage: Stage) -> None:
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         try:
-            tail = (await bifrost.find_tail(LOG)).tail.lsn
+            tail = (await life.bifrost.find_tail(LOG)).tail.lsn
             if tail > LSN_WORTH_IT:
                 point = Lsn(life.rng.randrange(1, tail // 2))
-                await bifrost.trim(LOG, point)
+                await life.bifrost.trim(LOG, point)
         except LogError:
             continue
-
-
-CLIENT: Final = Client("log trims", _run)

@@ -22,7 +22,7 @@ from restate_node.sim.history_invocations import (
     InvocationCalled,
 )
 from restate_node.sim.workloads.book import SAFE_FROM_OPERATORS, Book, OpenCall
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.invocation_messages import Control, Controlled
 from restate_node.types.invocations import Invocation, RawInvocationId, id_text
@@ -53,15 +53,13 @@ class Meddler:
 
     async def order(self, control: Control, invocation: RawInvocationId) -> Controlled | None:
         """Send the order until there is a result. Returns None if no leader answers."""
-        recorder, name = self._life.recorder, self._life.name
-        number = recorder.next_number()
-        text = id_text(invocation)
-        recorder.add(ControlOrdered(recorder.now(), name, number, text, control.name))
+        number = self._life.recorder.next_number()
+        self._life.record(ControlOrdered, number, id_text(invocation), control.name)
         try:
             said = await self._control.control(ControlRequest(control, invocation))
         except Unanswered:
             return None
-        recorder.add(ControlSaid(recorder.now(), name, number, said.status.name))
+        self._life.record(ControlSaid, number, said.status.name)
         return said
 
     async def meddle(self, stage: Stage) -> None:
@@ -110,7 +108,7 @@ def _is_fair_game(call: OpenCall) -> bool:
     return call.is_acknowledged and not any(name in path for name in SAFE_FROM_OPERATORS)
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     """Send orders only during the writing phase, because paused invocations must end in time."""
     load = stage.load
     assert load is not None, "operators need a load"
@@ -119,6 +117,3 @@ async def _run(life: NodeLife, stage: Stage) -> None:
         await pause(life.rng, load.pause_seconds)
         if life.rng.random() < load.meddling_probability:
             await meddler.meddle(stage)
-
-
-CLIENT: Final = Client("meddling", _run)

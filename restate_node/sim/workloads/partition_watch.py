@@ -8,7 +8,7 @@ import asyncio
 from typing import Final
 
 from restate_node.sim.history import Leading, Progress
-from restate_node.sim.workloads.workload import Client, Stage
+from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import NodeLife
 from restate_node.types.processor_messages import ProcessorStatus, RunMode
 
@@ -16,7 +16,7 @@ LOOK_SECONDS: Final = 0.1
 REPEAT_SECONDS: Final = 1.0
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     """Observe until the node ends, because liveness is also checked after the writing phase.
     Unchanged values are recorded repeatedly, so that checkers can see a standstill.
     """
@@ -34,14 +34,9 @@ async def _run(life: NodeLife, stage: Stage) -> None:
 
 
 def _record(life: NodeLife, status: ProcessorStatus) -> None:
-    recorder = life.recorder
-    now, partition = recorder.now(), status.partition
     leads = status.effective_mode is RunMode.LEADER
     if leads and status.observed_epoch is not None:
-        recorder.add(Leading(now, life.name, partition, status.observed_epoch))
+        life.record(Leading, status.partition, status.observed_epoch)
     # A replica that does not know its tail has not caught up. The tail 0 tells the checkers so.
     applied, tail = status.applied_lsn or 0, status.target_tail_lsn or 0
-    recorder.add(Progress(now, life.name, partition, applied, tail, leads))
-
-
-CLIENT: Final = Client("partition watch", _run)
+    life.record(Progress, status.partition, applied, tail, leads)

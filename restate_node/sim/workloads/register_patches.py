@@ -8,7 +8,7 @@ from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.sim.history_invocations import RegisterPatched
 from restate_node.sim.load import Kind
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 
 REGISTER: Final = "Register"
@@ -19,7 +19,7 @@ check longer.
 PAUSE_SECONDS: Final = 0.8
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     load, node = stage.load, life.node
     if load is None or Kind.REGISTER not in load.kinds:
         return
@@ -38,6 +38,3 @@ async def _run(life: NodeLife, stage: Stage) -> None:
             await patcher.patch(REGISTER, key, {"value": value.encode()}, None)
         except (Unanswered, OutcomeUnknown):
             continue
-
-
-CLIENT: Final = Client("register patches", _run)

@@ -18,7 +18,7 @@ from restate_node.cluster.metadata_errors import (
 )
 from restate_node.sim.history import RegisterCalled, RegisterUsed
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request, Value
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.ids import Version
 from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
@@ -39,14 +39,12 @@ class Call:
 
     def returned(self, result: Value) -> None:
         """Record the result that the client received."""
-        now = self.life.recorder.now()
-        done = replace(self.operation, returned_at=now, result=result)
-        self.life.recorder.add(RegisterUsed(now, self.life.name, self.number, done))
+        done = replace(self.operation, returned_at=self.life.recorder.now(), result=result)
+        self.life.record(RegisterUsed, self.number, done)
 
     def had_no_effect(self) -> None:
         """Record that the operation certainly had no effect."""
-        now = self.life.recorder.now()
-        self.life.recorder.add(RegisterUsed(now, self.life.name, self.number, None))
+        self.life.record(RegisterUsed, self.number, None)
 
 
 class RegisterClient:
@@ -98,8 +96,7 @@ class RegisterClient:
     def _call(self, key: str, request: Request) -> Call:
         recorder = self._life.recorder
         call = Call(self._life, recorder.next_number(), Operation(key, request, recorder.now()))
-        now = recorder.now()
-        recorder.add(RegisterCalled(now, self._life.name, call.number, call.operation))
+        self._life.record(RegisterCalled, call.number, call.operation)
         return call
 
     def _next_version(self, expected: int | None) -> int:
@@ -108,11 +105,8 @@ class RegisterClient:
         return generation * VERSION_STRIDE + next(self._attempts) % VERSION_STRIDE
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     client = RegisterClient(life)
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         await client.use()
-
-
-CLIENT: Final = Client("metadata registers", _run)

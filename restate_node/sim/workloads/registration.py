@@ -11,7 +11,7 @@ from typing import Final
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.sim.history_invocations import JOURNAL_KEPT_SECONDS
 from restate_node.sim.load import Load
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.ids import Version
 from restate_node.types.metadata import MetadataKind
@@ -99,7 +99,7 @@ def _service(name: str, kinds: dict[str, TargetKind], overrides: Overrides) -> S
     return Service(name=name, type=kind, handlers=handlers, overrides=overrides)
 
 
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     """Try until this or another client has registered the services."""
     load = stage.load
     assert load is not None, "registration needs a load"
@@ -116,6 +116,3 @@ async def _run(life: NodeLife, stage: Stage) -> None:
         except MetadataError:
             pass
         await pause(life.rng, RETRY_SECONDS)
-
-
-CLIENT: Final = Client("registration", _run)

@@ -20,13 +20,11 @@ DELAY_SECONDS_MAX: Final = 0.006
 
 async def seal_soon(life: NodeLife, log: LogId) -> None:
     """Seal the open segment and begin the next one. Does not retry."""
-    bifrost = life.node.bifrost
-    assert bifrost is not None, "a ready node has a log"
     await asyncio.sleep(life.rng.uniform(0, DELAY_SECONDS_MAX))
     chain = life.node.cache.logs.value.chain(log)
     if chain is None:
         return
     try:
-        await bifrost.reconfigure(log, chain.tail.index, ANY_SEGMENT)
+        await life.bifrost.reconfigure(log, chain.tail.index, ANY_SEGMENT)
     except (LogError, CannotReconfigure):
         return

@@ -11,7 +11,7 @@ from typing import Final
 
 from restate_node.sim.history import PatchAcknowledged
 from restate_node.sim.workloads.sealing import seal_soon
-from restate_node.sim.workloads.workload import Client, Stage, pause
+from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PartitionId, PlainNodeId
@@ -68,23 +68,16 @@ class StateWriter:
         request = PatchState(partition.id, SERVICE, key, state)
         try:
             done = await node.fabric.call(target, request, Proposed, timeout_s=TIMEOUT_SECONDS)
-            self._acknowledged(partition.id, done)
+            self._life.record(PatchAcknowledged, partition.id, done.lsn)
             self._leaders[partition.id] = target
         except RpcFailure as failure:
             self._leaders.pop(partition.id, None)
             if failure.code is not RpcCode.NOT_READY:
                 await pause(self._life.rng, PAUSE_SECONDS)
 
-    def _acknowledged(self, partition: PartitionId, done: Proposed) -> None:
-        recorder = self._life.recorder
-        recorder.add(PatchAcknowledged(recorder.now(), self._life.name, partition, done.lsn))
 
-
-async def _run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     writer = StateWriter(life)
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         await writer.step()
-
-
-CLIENT: Final = Client("state writes", _run)

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -302,18 +302,12 @@ class Conversation:
 
     async def attach(self, other: pb.AttachInvocationCommandMessage) -> Outcome | None:
         """Wait for the outcome of another invocation. `other` contains its target."""
-        other.result_completion_id = self.next_completion()
-        self.command(MessageType.ATTACH_INVOCATION_COMMAND, other)
-        return await self.result(CompletionId(other.result_completion_id))
+        return await self._ask(MessageType.ATTACH_INVOCATION_COMMAND, other)
 
     async def output(self, invocation: str) -> Outcome | None:
         """The outcome of another invocation. None if it has not ended."""
-        number = self.next_completion()
-        message = pb.GetInvocationOutputCommandMessage(
-            invocation_id=invocation, result_completion_id=number
-        )
-        self.command(MessageType.GET_INVOCATION_OUTPUT_COMMAND, message)
-        return await self.result(CompletionId(number))
+        message = pb.GetInvocationOutputCommandMessage(invocation_id=invocation)
+        return await self._ask(MessageType.GET_INVOCATION_OUTPUT_COMMAND, message)
 
     def cancel(self, invocation: str) -> None:
         """Cancel another invocation."""
@@ -354,19 +348,15 @@ class Conversation:
 
     async def promise(self, name: str) -> Outcome | None:
         """Wait for a promise."""
-        number = self.next_completion()
-        message = pb.GetPromiseCommandMessage(key=name, result_completion_id=number)
-        self.command(MessageType.GET_PROMISE_COMMAND, message)
-        return await self.result(CompletionId(number))
+        message = pb.GetPromiseCommandMessage(key=name)
+        return await self._ask(MessageType.GET_PROMISE_COMMAND, message)
 
     async def complete_promise(self, name: str, value: bytes) -> Outcome | None:
         """Complete a promise. Returns None if it was not completed before."""
-        number = self.next_completion()
         message = pb.CompletePromiseCommandMessage(
-            key=name, completion_value=pb.Value(content=value), result_completion_id=number
+            key=name, completion_value=pb.Value(content=value)
         )
-        self.command(MessageType.COMPLETE_PROMISE_COMMAND, message)
-        return await self.result(CompletionId(number))
+        return await self._ask(MessageType.COMPLETE_PROMISE_COMMAND, message)
 
     async def get(self, name: str) -> bytes | None:
         """Read a state entry. All attempts get the value of the first read."""
@@ -429,6 +419,12 @@ class Conversation:
 
     # ------------------------------------------------------------ inside
 
+    async def _ask(self, kind: MessageType, message: Any) -> Outcome | None:
+        """Write a command with the next completion id, and wait for its result."""
+        message.result_completion_id = self.next_completion()
+        self.command(kind, message)
+        return await self.result(CompletionId(message.result_completion_id))
+
     def _negotiated(self) -> int:
         headers = dict(self._call.head.headers)
         content_type = headers["content-type"]
@@ -487,10 +483,8 @@ class Conversation:
         return self._replay[0].kind == kind if self._replay else not is_known
 
     async def _fetch(self, name: str) -> bytes | None:
-        number = self.next_completion()
-        message = pb.GetLazyStateCommandMessage(key=name.encode(), result_completion_id=number)
-        self.command(MessageType.GET_LAZY_STATE_COMMAND, message)
-        outcome = await self.result(CompletionId(number))
+        message = pb.GetLazyStateCommandMessage(key=name.encode())
+        outcome = await self._ask(MessageType.GET_LAZY_STATE_COMMAND, message)
         if not isinstance(outcome, Success):
             self._absent.add(name)
             return None

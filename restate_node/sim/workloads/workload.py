@@ -30,12 +30,8 @@ class Stage:
     book: Book = field(default_factory=Book)
 
 
-@dataclass(frozen=True, slots=True)
-class Client:
-    """One kind of client. Each process of each node gets one."""
-
-    name: str
-    run: Callable[[NodeLife, Stage], Coroutine[Any, Any, None]]
+Client = Callable[[NodeLife, Stage], Coroutine[Any, Any, None]]
+"""One kind of client. Each process of each node gets one."""
 
 
 async def pause(rng: Random, seconds: float) -> None:
