@@ -42,7 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _print(output: str, warnings: Sequence[str]) -> int:
-    """Text that was asked for instead of a node; what is wrong with it goes beside it."""
+    """Print the text that a flag requested, and its warnings to stderr."""
     for line in warnings:
         print(f"restate-node: warning: {line}", file=sys.stderr)
     try:

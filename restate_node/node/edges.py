@@ -1,13 +1,15 @@
 """The servers of a node: gRPC methods and pages on the fabric port, the admin API, the ingress.
 
 The handlers are plain classes of the roles. This module only assigns them to paths, and to the
-methods in the table that `protos/generate.py` writes.
+methods in the table that `protos/generate.py` writes: `find_tail` serves `FindTail`.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
@@ -33,6 +35,7 @@ from restate_node.roles.admin.schedule_service import ScheduleService
 from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
+from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
@@ -60,12 +63,11 @@ from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb import RocksStore
 from restate_node.types.decision_events import DecisionEvent
-from restate_node.types.grpc_methods import Request, Response, UnaryMethod
+from restate_node.types.grpc_methods import StreamMethod
 from restate_node.types.grpc_status import GrpcError, StatusCode
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
 from restate_node.types.nodes import Role
 from restate_node.types.options import NodeOptions
-from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest, QueryResponse
 from restate_node.wire.pb.methods import (
     ClusterCtrlSvc,
     MetadataProxySvc,
@@ -75,19 +77,22 @@ from restate_node.wire.pb.methods import (
     SchedulesSvc,
 )
 from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
-from restate_node.wire.pb.operator_pb2 import VerifySnapshotRequest, VerifySnapshotResponse
 
 Handlers = TypeVar("Handlers")
 
-COMPACTION_TIMEOUT_MS: Final = 30 * 60 * 1000
-QUERY_TIMEOUT_MS: Final = 90_000
-"""Longer than the limit of a query, so that the client gets the error of the query."""
 RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 """The space in a record for the parts of an invocation besides its argument, mostly headers."""
 LONG_TIMEOUT_MS: Final = 60 * 60 * 1000
 """The maximum of `restatectl --request-timeout`. The client decides how long it waits."""
-VERIFICATION_TIMEOUT_MS: Final = 24 * 60 * 60 * 1000
-"""For one snapshot. The client sees the progress, and can disconnect."""
+TIMEOUTS_MS: Final[Mapping[object, int]] = {
+    NodeCtlSvc.TriggerCompaction: 30 * 60 * 1000,
+    ClusterCtrlSvc.CreatePartitionSnapshot: LONG_TIMEOUT_MS,
+    OperatorSvc.ListSnapshots: LONG_TIMEOUT_MS,
+    # Longer than the limit of a query, so that the client gets the error of the query.
+    ClusterCtrlSvc.Query: 90_000,
+    # For one snapshot. The client sees the progress, and can disconnect.
+    OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
+}
 
 
 def node_ctl(node: Node, bound: Sequence[NamedAddress]) -> NodeCtl:
@@ -97,8 +102,8 @@ def node_ctl(node: Node, bound: Sequence[NamedAddress]) -> NodeCtl:
         node.cache,
         node.ports.clock,
         node.started_at,
-        statuses_of(node),
-        Addresses(lambda: bound, _advertised(node)),
+        lambda: statuses_of(node),
+        Addresses(bound, _advertised(node)),
         node.provision,
         lambda: _open_stores(node.ports.disk),
     )
@@ -121,18 +126,26 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
 
 def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     """A handler for each method that this node's roles serve; other methods are UNIMPLEMENTED."""
-    rows = [*_node_ctl(handlers), *_metadata_proxy(MetadataProxyHandlers(node.client))]
-    rows += [*_operator(node), *_repairs(node)]
+    rows = _serve(NodeCtlSvc, handlers)
+    rows += _serve(MetadataProxySvc, MetadataProxyHandlers(node.client))
+    rows += _serve(OperatorSvc, _operator(node))
+    rows += _late(OperatorSvc, RepairService, lambda: _repairs(node))
     if node.has_role(Role.WORKER):
-        rows += _snapshots(node)
+        rows += _late(OperatorSvc, SnapshotsSvc, lambda: _snapshots(node))
     if node.has_role(Role.LOG_SERVER):
-        rows += _log_server(node)
+        rows += _late(
+            LogServerMethods, LogServerSvc, lambda: LogServerSvc(_started(node.log_server))
+        )
     if node.metadata_server is not None:
-        rows += _metadata_server(MetadataServerHandlers(node.metadata_server))
+        rows += _serve(MetadataServerSvc, MetadataServerHandlers(node.metadata_server))
         recovery = RecoveryHandlers(node.metadata_server)
         rows.append(UnaryHandler(OperatorSvc.RecoverMetadata, recovery.recover))
     if node.has_role(Role.ADMIN):
-        rows += [*_cluster_ctrl(node), *_schedules(node)]
+        rows += _late(ClusterCtrlSvc, ClusterCtrl, lambda: node.cluster_ctrl)
+        rows += _late(ClusterCtrlSvc, QueryService, lambda: node.query_service)
+        rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
+        explain = partial(_call, explain_invocation, lambda: node.calls)
+        rows.append(UnaryHandler(OperatorSvc.ExplainInvocation, explain))
     return rows
 
 
@@ -256,42 +269,8 @@ def _advertised(node: Node) -> list[NamedAddress]:
     return addresses
 
 
-def _node_ctl(handlers: NodeCtl) -> list[AnyHandler]:
-    return [
-        UnaryHandler(NodeCtlSvc.GetIdent, handlers.get_ident),
-        UnaryHandler(NodeCtlSvc.GetMetadata, handlers.get_metadata),
-        UnaryHandler(NodeCtlSvc.ProvisionCluster, handlers.provision_cluster),
-        UnaryHandler(
-            NodeCtlSvc.TriggerCompaction, handlers.trigger_compaction, COMPACTION_TIMEOUT_MS
-        ),
-        UnaryHandler(NodeCtlSvc.ClusterHealth, handlers.cluster_health),
-    ]
-
-
-def _metadata_proxy(handlers: MetadataProxyHandlers) -> list[AnyHandler]:
-    return [
-        UnaryHandler(MetadataProxySvc.Get, handlers.get),
-        UnaryHandler(MetadataProxySvc.GetVersion, handlers.get_version),
-        UnaryHandler(MetadataProxySvc.Put, handlers.put),
-        UnaryHandler(MetadataProxySvc.Delete, handlers.delete),
-    ]
-
-
-def _metadata_server(handlers: MetadataServerHandlers) -> list[AnyHandler]:
-    return [
-        UnaryHandler(MetadataServerSvc.Status, handlers.status),
-        UnaryHandler(MetadataServerSvc.AddNode, handlers.add_node),
-        UnaryHandler(MetadataServerSvc.RemoveNode, handlers.remove_node),
-        UnaryHandler(MetadataServerSvc.Get, handlers.get),
-        UnaryHandler(MetadataServerSvc.GetVersion, handlers.get_version),
-        UnaryHandler(MetadataServerSvc.Put, handlers.put),
-        UnaryHandler(MetadataServerSvc.Delete, handlers.delete),
-        UnaryHandler(MetadataServerSvc.Provision, handlers.provision),
-    ]
-
-
-def _operator(node: Node) -> list[AnyHandler]:
-    """What our own tool asks beyond Restate's interface."""
+def _operator(node: Node) -> OperatorHandlers:
+    """The methods that our `restatectl` calls beyond Restate's interface."""
 
     def alive() -> frozenset[GenerationalNodeId]:
         return _started(node.membership).alive.value
@@ -303,116 +282,46 @@ def _operator(node: Node) -> list[AnyHandler]:
         return () if node.controller is None else node.controller.events_of(partition)
 
     sources = OperatorSources(alive, log_events, partition_events)
-    handlers = OperatorHandlers(node.cache, node.client, sources)
-    return [
-        UnaryHandler(OperatorSvc.PlanConfiguration, handlers.plan_configuration),
-        UnaryHandler(OperatorSvc.SetConfiguration, handlers.set_configuration),
-        UnaryHandler(OperatorSvc.PlanStorageStates, handlers.plan_storage_states),
-        UnaryHandler(OperatorSvc.PlanWorkerStates, handlers.plan_worker_states),
-        UnaryHandler(OperatorSvc.GetEvents, handlers.get_events),
-    ]
+    return OperatorHandlers(node.cache, node.client, sources)
+
+
+def _repairs(node: Node) -> RepairService | None:
+    if not node.has_role(Role.LOG_SERVER):
+        text = "this node does not have the role log-server: choose one that has it"
+        raise GrpcError(StatusCode.FAILED_PRECONDITION, text)
+    return node.repairs
+
+
+def _snapshots(node: Node) -> SnapshotsSvc | None:
+    return node.worker and SnapshotsSvc(node.snapshots, node.tasks)
+
+
+def _schedules(node: Node) -> ScheduleService | None:
+    return node.calls and ScheduleService(schedule_control(node, node.ports.stream()))
+
+
+def _serve(service: type, handlers: object) -> list[AnyHandler]:
+    return _late(service, type(handlers), lambda: handlers)
 
 
 def _late(
-    handlers: Callable[[], Handlers],
-    method: UnaryMethod[Request, Response],
-    call: Callable[[Handlers, Request], Awaitable[Response]],
-    timeout_ms: int = TIMEOUT_MS_DEFAULT,
-) -> AnyHandler:
-    """For handlers that exist only once the node has joined; before, they raise UNAVAILABLE."""
-
-    async def handle(request: Request) -> Response:
-        return await call(handlers(), request)
-
-    return UnaryHandler(method, handle, timeout_ms)
-
-
-def _repairs(node: Node) -> list[AnyHandler]:
-    """Of the log server of this node."""
-
-    def repairs() -> RepairService:
-        if not node.has_role(Role.LOG_SERVER):
-            text = "this node does not have the role log-server: choose one that has it"
-            raise GrpcError(StatusCode.FAILED_PRECONDITION, text)
-        return _started(node.repairs)
-
-    return [
-        _late(repairs, OperatorSvc.StartRepair, RepairService.start_repair),
-        _late(repairs, OperatorSvc.GetRepair, RepairService.get_repair),
-    ]
+    service: type, kind: type[Handlers], find: Callable[[], Handlers | None]
+) -> list[AnyHandler]:
+    """Serve the methods of `service` that the class `kind` has. They raise UNAVAILABLE until `find`
+    returns its instance, which is when the node has joined.
+    """
+    rows: list[AnyHandler] = []
+    for name, method in vars(service).items():
+        handle = getattr(kind, re.sub(r"\B(?=[A-Z])", "_", name).lower(), None)
+        if handle is not None and not name.startswith("_"):
+            timeout_ms = TIMEOUTS_MS.get(method, TIMEOUT_MS_DEFAULT)
+            row: Any = StreamHandler if isinstance(method, StreamMethod) else UnaryHandler
+            rows.append(row(method, partial(_call, handle, find), timeout_ms))
+    return rows
 
 
-def _snapshots(node: Node) -> list[AnyHandler]:
-    """The part of the operator service that only workers have."""
-
-    def snapshots() -> SnapshotsSvc:
-        _started(node.worker)
-        return SnapshotsSvc(node.snapshots, node.tasks)
-
-    def verify(request: VerifySnapshotRequest) -> AsyncIterator[VerifySnapshotResponse]:
-        return snapshots().verify_snapshot(request)
-
-    return [
-        _late(snapshots, OperatorSvc.ListSnapshots, SnapshotsSvc.list_snapshots, LONG_TIMEOUT_MS),
-        StreamHandler(OperatorSvc.VerifySnapshot, verify, VERIFICATION_TIMEOUT_MS),
-    ]
-
-
-def _log_server(node: Node) -> list[AnyHandler]:
-    def server() -> LogServerSvc:
-        return LogServerSvc(_started(node.log_server))
-
-    return [
-        _late(server, LogServerMethods.GetLogletInfo, LogServerSvc.get_loglet_info),
-        _late(server, LogServerMethods.GetDigest, LogServerSvc.get_digest),
-    ]
-
-
-def _cluster_ctrl(node: Node) -> list[AnyHandler]:
-    """The methods of an admin node."""
-
-    def ctrl() -> ClusterCtrl:
-        return _started(node.cluster_ctrl)
-
-    def query(request: QueryRequest) -> AsyncIterator[QueryResponse]:
-        return _started(node.query_service).query(request)
-
-    service = ClusterCtrlSvc
-    return [
-        _late(ctrl, service.GetClusterState, ClusterCtrl.get_cluster_state),
-        _late(ctrl, service.GetClusterConfiguration, ClusterCtrl.get_cluster_configuration),
-        _late(ctrl, service.SetClusterConfiguration, ClusterCtrl.set_cluster_configuration),
-        _late(ctrl, service.ListLogs, ClusterCtrl.list_logs),
-        _late(ctrl, service.DescribeLog, ClusterCtrl.describe_log),
-        _late(ctrl, service.FindTail, ClusterCtrl.find_tail),
-        _late(ctrl, service.TrimLog, ClusterCtrl.trim_log),
-        _late(ctrl, service.SealAndExtendChain, ClusterCtrl.seal_and_extend_chain),
-        _late(ctrl, service.SealChain, ClusterCtrl.seal_chain),
-        _late(
-            ctrl,
-            service.CreatePartitionSnapshot,
-            ClusterCtrl.create_partition_snapshot,
-            LONG_TIMEOUT_MS,
-        ),
-        _late(ctrl, service.SyncEpochMetadata, ClusterCtrl.sync_epoch_metadata),
-        _late(lambda: _started(node.calls), OperatorSvc.ExplainInvocation, explain_invocation),
-        StreamHandler(service.Query, query, QUERY_TIMEOUT_MS),
-    ]
-
-
-def _schedules(node: Node) -> list[AnyHandler]:
-    def service() -> ScheduleService:
-        _started(node.calls)
-        return ScheduleService(schedule_control(node, node.ports.stream()))
-
-    return [
-        _late(service, SchedulesSvc.Create, ScheduleService.create),
-        _late(service, SchedulesSvc.List, ScheduleService.list),
-        _late(service, SchedulesSvc.Pause, ScheduleService.pause),
-        _late(service, SchedulesSvc.Resume, ScheduleService.resume),
-        _late(service, SchedulesSvc.Delete, ScheduleService.delete),
-        _late(service, SchedulesSvc.RunNow, ScheduleService.run_now),
-    ]
+def _call(handle: Callable[..., Any], find: Callable[[], object], request: object) -> Any:
+    return handle(_started(find()), request)
 
 
 def _started(handlers: Handlers | None) -> Handlers:

@@ -30,14 +30,14 @@ from restate_node.types.options import NodeOptions
 CONFIG_DIRECTORY: Final = "config/three-nodes"
 BASE_DIRECTORY: Final = "cluster-data"
 STOP_WITHIN_S: Final = 10.0
-"""Longer than an orderly stop of a node takes; who is still there then is killed."""
+"""Longer than an orderly stop of a node takes; the remaining nodes are then killed."""
 
 LAST_WORDS_BYTES_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node to start: its command, and what people want to know of it."""
+    """One node to start: its command, addresses and log file."""
 
     name: str
     command: tuple[str, ...]
@@ -77,7 +77,7 @@ def _addresses(options: NodeOptions) -> str:
 
 
 def start(wanted: Sequence[Member]) -> list[Child]:
-    """Start all; what they print goes to their log files, behind what is there."""
+    """Start the nodes, and append their output to their log files."""
     children: list[Child] = []
     for member in wanted:
         member.log.parent.mkdir(parents=True, exist_ok=True)
@@ -104,7 +104,7 @@ def watch(children: Sequence[Child], ended: Callable[[Child], None]) -> None:
 
 
 def stop(children: Sequence[Child], within_s: float = STOP_WITHIN_S) -> None:
-    """End all that are left: asked first, killed when they do not listen."""
+    """Terminate the running nodes, and kill those that do not stop in time."""
     running = [child for child in children if child.process.poll() is None]
     for child in running:
         child.process.terminate()

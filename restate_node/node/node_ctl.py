@@ -31,7 +31,7 @@ from restate_node.roles.admin.configuration_message import (
 )
 from restate_node.runtime.ports import Clock, StoreError
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.grpc_status import GrpcError, StatusCode, invalid_argument
+from restate_node.types.grpc_status import GrpcError, StatusCode, as_status, invalid_argument
 from restate_node.types.logs import ProviderConfiguration, ProviderKind
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState, Role
@@ -121,21 +121,21 @@ class NamedAddress:
 
 @dataclass(frozen=True, slots=True)
 class Statuses:
-    """Functions that return the status of the node and its roles; UNKNOWN for a missing role."""
+    """The status of the node and its roles; UNKNOWN for a missing role."""
 
-    node: Callable[[], NodeStatus]
-    admin: Callable[[], RoleStatus]
-    worker: Callable[[], RoleStatus]
-    log_server: Callable[[], LogServerStatus]
-    metadata_server: Callable[[], MetadataServerStatus]
-    disk_is_full: Callable[[], bool] = lambda: False
+    node: NodeStatus
+    admin: RoleStatus
+    worker: RoleStatus
+    log_server: LogServerStatus
+    metadata_server: MetadataServerStatus
+    disk_is_full: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
-    """The addresses of the node's servers. Bound addresses are known only once they listen."""
+    """The addresses of the node's servers."""
 
-    bound: Callable[[], Sequence[NamedAddress]]
+    bound: Sequence[NamedAddress]
     advertised: Sequence[NamedAddress]
 
 
@@ -170,7 +170,7 @@ class NodeCtl:
         metadata: MetadataCache,
         clock: Clock,
         started_at: float,
-        statuses: Statuses,
+        statuses: Callable[[], Statuses],
         addresses: Addresses,
         provision: Provision,
         databases: Databases = no_databases,
@@ -189,48 +189,48 @@ class NodeCtl:
     # ------------------------------------------------------------ identity
 
     async def get_ident(self, request: Empty) -> messages.IdentResponse:
-        me = self._metadata.me
+        me, statuses = self._metadata.me, self._statuses()
         versions = self._metadata.versions()
         return messages.IdentResponse(
-            status=self._statuses.node().name,
+            status=statuses.node.name,
             node_id=None if me is None else common_pb2.NodeId(id=me.id, generation=me.generation),
             cluster_name=self._metadata.cluster_name,
             roles=self._roles(),
             age_s=int(self._age_s()),
-            admin_status=f"AS_{self._statuses.admin().name}",
-            worker_status=f"WS_{self._statuses.worker().name}",
-            log_server_status=f"LS_{self._statuses.log_server().name}",
-            metadata_server_status=f"MS_{self._statuses.metadata_server().name}",
+            admin_status=f"AS_{statuses.admin.name}",
+            worker_status=f"WS_{statuses.worker.name}",
+            log_server_status=f"LS_{statuses.log_server.name}",
+            metadata_server_status=f"MS_{statuses.metadata_server.name}",
             nodes_config_version=versions.nodes_configuration,
             logs_version=versions.logs,
             schema_version=versions.schema,
             partition_table_version=versions.partition_table,
-            bound_addresses=[_address_message(a) for a in self._addresses.bound()],
+            bound_addresses=[_address_message(a) for a in self._addresses.bound],
             advertised_addresses=[_address_message(a) for a in self._addresses.advertised],
         )
 
     def health_json(self) -> bytes:
         """The identity of the node as the body of `/health`."""
-        me = self._metadata.me
+        me, statuses = self._metadata.me, self._statuses()
         versions = self._metadata.versions()
         return msgspec.json.encode(
             {
-                "status": _camel_case(self._statuses.node()),
+                "status": _camel_case(statuses.node),
                 "node_id": None if me is None else str(me),
                 "cluster_name": self._metadata.cluster_name,
                 "roles": self._roles(),
                 "age": age_text(self._age_s()),
-                "admin_status": _camel_case(self._statuses.admin()),
-                "worker_status": _camel_case(self._statuses.worker()),
-                "log_server_status": _camel_case(self._statuses.log_server()),
-                "metadata_server_status": _camel_case(self._statuses.metadata_server()),
+                "admin_status": _camel_case(statuses.admin),
+                "worker_status": _camel_case(statuses.worker),
+                "log_server_status": _camel_case(statuses.log_server),
+                "metadata_server_status": _camel_case(statuses.metadata_server),
                 "nodes_config_version": versions.nodes_configuration,
                 "logs_version": versions.logs,
                 "schema_version": versions.schema,
                 "partition_table_version": versions.partition_table,
-                "bound_addresses": [_address_json(a) for a in self._addresses.bound()],
+                "bound_addresses": [_address_json(a) for a in self._addresses.bound],
                 "advertised_addresses": [_address_json(a) for a in self._addresses.advertised],
-                "disk_is_full": self._statuses.disk_is_full(),
+                "disk_is_full": statuses.disk_is_full,
             }
         )
 
@@ -304,11 +304,9 @@ class NodeCtl:
     # ------------------------------------------------------------ founding
 
     async def _found(self, wanted: ClusterConfiguration) -> None:
-        try:
+        what = "the cluster was not provisioned"
+        with as_status(StatusCode.UNAVAILABLE, MetadataError, what=what):
             newly_founded = await self._provision(wanted)
-        except MetadataError as error:
-            text = f"the cluster was not provisioned: {error}"
-            raise GrpcError(StatusCode.UNAVAILABLE, text) from None
         if not newly_founded:
             text = "The cluster has already been provisioned"
             raise GrpcError(StatusCode.ALREADY_EXISTS, text)

@@ -21,7 +21,7 @@ MONITORED: Final = ("/health", "/metrics")
 
 
 class PortSecurity:
-    """Of one node. Nothing has TLS while every mode is off."""
+    """The security of one node. It loads certificates only if a port uses TLS."""
 
     def __init__(self, options: NodeOptions) -> None:
         """Raises CertificateError."""
@@ -59,7 +59,7 @@ class PortSecurity:
         )
 
     def open_ports(self, addresses: Mapping[str, ListenAddress]) -> list[str]:
-        """Those that take plaintext from anywhere, on all addresses of the machine."""
+        """The ports that accept plaintext from any client, on all addresses of the machine."""
         return [
             f"{address} ({name})"
             for name, address in addresses.items()

@@ -1,4 +1,4 @@
-"""What a node is given from outside: real in a process, simulated in the simulator."""
+"""The environment of a node: real in a process, simulated in the simulator."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from restate_node.runtime.tracing import Tracer
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """One node's world. All of its chance comes from `rng`."""
+    """The ports of one node. All its random numbers come from `rng`."""
 
     clock: Clock
     transport: Transport

@@ -60,7 +60,6 @@ from restate_node.runtime.real.rocksdb_options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.services.transport import open_services
 from restate_node.runtime.real.unix_socket import SOCKET_PATH_BYTES_MAX
-from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
 from restate_node.runtime.tracing import Tracer
@@ -115,8 +114,11 @@ async def run_process(options: NodeOptions) -> int:
     addresses = _addresses(options)
     for name, address in addresses.items():
         _check_free(name, address)
-    security = _security(options)
-    node, data_plane = _build(options, security, memory_bytes)
+    try:
+        security = PortSecurity(options)
+        node, data_plane = _build(options, security, memory_bytes)
+    except (CertificateError, IdentityKeyError, StoreError, MarkerError) as error:
+        raise StartError(str(error)) from None
     serving = asyncio.Event()
     watchdog = LoopWatchdog(partial(_report_stall, serving))
     watchdog.start()
@@ -134,13 +136,6 @@ async def run_process(options: NodeOptions) -> int:
     return _exit_code(cause, options.log_format)
 
 
-def _security(options: NodeOptions) -> PortSecurity:
-    try:
-        return PortSecurity(options)
-    except CertificateError as error:
-        raise StartError(str(error)) from None
-
-
 def _build(
     options: NodeOptions, security: PortSecurity, memory_bytes: int
 ) -> tuple[Node, DataPlane]:
@@ -153,27 +148,26 @@ def _build(
     )
     data_plane = DataPlane(limits, security.calls())
     shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
-    try:
-        disk = RealDisk(directory, StoreMemory(shares.block_cache, shares.write_buffers))
-        seed = int.from_bytes(os.urandom(16), "big")
-        rng = random.Random(seed)
-        objects = _objects(options, random.Random(rng.getrandbits(64)))
-        meters = Meters()
-        services = _services(options, meters)
-        ports = Ports(
-            RealClock(),
-            data_plane,
-            disk,
-            rng,
-            objects,
-            services,
-            memory_bytes,
-            meters,
-            _tracer(options),
-        )
-        return Node(options, ports, str(directory)), data_plane
-    except (StoreError, MarkerError) as error:
-        raise StartError(str(error)) from None
+    disk = RealDisk(directory, StoreMemory(shares.block_cache, shares.write_buffers))
+    seed = int.from_bytes(os.urandom(16), "big")
+    rng = random.Random(seed)
+    objects = _objects(options, random.Random(rng.getrandbits(64)))
+    meters = Meters()
+    # Workers call services, and admins discover them.
+    calls_services = Role.WORKER in options.roles or Role.ADMIN in options.roles
+    services = open_services(options, RealClock(), meters) if calls_services else None
+    ports = Ports(
+        RealClock(),
+        data_plane,
+        disk,
+        rng,
+        objects,
+        services,
+        memory_bytes,
+        meters,
+        _tracer(options),
+    )
+    return Node(options, ports, str(directory)), data_plane
 
 
 def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
@@ -195,16 +189,6 @@ def _tracer(options: NodeOptions) -> Tracer | None:
     except Exception as error:  # the SDK rejects its variables with exceptions of several kinds
         logger.warning("tracing is off", reason=str(error))
         return None
-
-
-def _services(options: NodeOptions, meters: Meters) -> ServiceTransport | None:
-    """Workers call services, admins discover them."""
-    if not {Role.WORKER, Role.ADMIN} & set(options.roles):
-        return None
-    try:
-        return open_services(options, RealClock(), meters)
-    except IdentityKeyError as error:
-        raise StartError(str(error)) from None
 
 
 async def _serve_fabric_port(
@@ -312,12 +296,8 @@ async def _announce(
 ) -> None:
     if "admin" in addresses and not has_sql_packages():
         logger.info(HOW_TO_INSTALL_SQL)
-    shown = {name: f"http://{address}" for name, address in addresses.items()}
-    shown["fabric"] = str(node.options.advertised_address)
-    if "admin" in shown:
-        shown["admin"] = str(node.options.admin.advertised_address)
-    if "ingress" in shown:
-        shown["ingress"] = str(node.options.ingress.advertised_address)
+    ports = {"fabric": node.options, "admin": node.options.admin, "ingress": node.options.ingress}
+    shown = {name: str(ports[name].advertised_address) for name in addresses}
     logger.info(
         "ready",
         node=str(node.cache.me),

@@ -65,11 +65,11 @@ class Founder:
 
 def statuses(member: bool) -> Statuses:
     return Statuses(
-        node=lambda: NodeStatus.ALIVE if member else NodeStatus.STARTING_UP,
-        admin=lambda: RoleStatus.READY if member else RoleStatus.STARTING_UP,
-        worker=lambda: RoleStatus.UNKNOWN,
-        log_server=lambda: LogServerStatus.FAILSAFE,
-        metadata_server=lambda: (
+        node=NodeStatus.ALIVE if member else NodeStatus.STARTING_UP,
+        admin=RoleStatus.READY if member else RoleStatus.STARTING_UP,
+        worker=RoleStatus.UNKNOWN,
+        log_server=LogServerStatus.FAILSAFE,
+        metadata_server=(
             MetadataServerStatus.MEMBER if member else MetadataServerStatus.AWAITING_PROVISIONING
         ),
     )
@@ -107,8 +107,8 @@ def node_ctl(
         cache,
         StandingClock(),
         100.0,
-        statuses(member),
-        Addresses(lambda: [BOUND], [ADVERTISED]),
+        lambda: statuses(member),
+        Addresses([BOUND], [ADVERTISED]),
         (founder or Founder()).provision,
         databases,
     )

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any, get_args, get_type_hints
 
 import pytest
 
+from restate_node.node.edges import grpc_handlers, node_ctl
 from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
@@ -28,8 +30,10 @@ from restate_node.sim.recorder import Recorder
 from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy
 from restate_node.sim.timeline import Timeline
 from restate_node.sim.world import NodeLife, World, WorldOptions
+from restate_node.types.grpc_methods import Method
 from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.wire.pb import cluster_ctrl_pb2 as ctrl
+from restate_node.wire.pb import methods
 from restate_node.wire.pb.methods import ClusterCtrlSvc
 
 SCENARIO = Scenario(snapshots=SnapshotPolicy(every_records=3), has_operator=True)
@@ -156,3 +160,25 @@ def test_order_is_restored_after_everything() -> None:
     assert seen is not None and seen.copies == 2 and len(seen.partitions) == 2
     status = office.history.last(StatusSaid)
     assert status is not None and status.healthy
+
+
+def test_each_method_has_one_handler_of_its_types() -> None:
+    """Goal: handlers are found by name, so a renamed one must be noticed. Method: compare the table
+    of a node with the generated methods, and the annotations of handlers with their messages.
+    """
+    rows: list[Any] = []
+
+    async def story(office: Office) -> None:
+        node = office.world.lives[0].node
+        rows.extend(grpc_handlers(node, node_ctl(node, ())))
+
+    tell(story)
+    services = [service for name, service in vars(methods).items() if name.endswith("Svc")]
+    declared = [m.path for s in services for m in vars(s).values() if isinstance(m, Method)]
+    declared.remove(ClusterCtrlSvc.MigrateMetadata.path)
+    assert sorted(row.method.path for row in rows) == sorted(declared)
+    for row in rows:
+        handle = row.handle.args[0] if isinstance(row.handle, partial) else row.handle
+        *_, request, response = get_type_hints(handle).values()
+        assert request is row.method.request
+        assert row.method.response in (response, *get_args(response))

@@ -142,5 +142,5 @@ def missed(given: Mapping[str, Any]) -> list[str]:
 
 
 def is_known(key: str) -> bool:
-    """Restate has this key, and it is no option here."""
+    """Whether Restate has this key, although it is not an option here."""
     return is_unused(key) or matches(key, (*MISSED, *REFUSED, "worker.invoker.disable-eager-state"))

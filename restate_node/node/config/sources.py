@@ -23,7 +23,7 @@ from restate_node.node.config.keys import known_keys
 
 
 def read_text(path: str) -> str:
-    """A file of people: UTF-8, or UTF-16 as PowerShell writes it, which its first bytes show."""
+    """Read UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it."""
     data = Path(path).read_bytes()
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
     return TextIOWrapper(BytesIO(data), encoding).read()

@@ -25,7 +25,7 @@ OTHER_VARIABLES = {
     "no_proxy": "worker.invoker.no-proxy",
     "NO_PROXY": "worker.invoker.no-proxy",
 }
-"""Those without our prefix that Restate reads; they win over the others."""
+"""Variables without our prefix that Restate reads; they win over the others."""
 _NO_OPTIONS = frozenset(
     {
         CONFIG_VARIABLE,
@@ -107,7 +107,7 @@ def _items(
 def _pair(text: str, at: int) -> tuple[tuple[str, Any], int]:
     key = _KEY.match(text, at)
     if key is None:
-        raise ValueError(f"{text!r} is no table")
+        raise ValueError(f"{text!r} is not a table")
     value, end = _value(text, _after_space(text, key.end()))
     return (key[1] or key[2], value), end
 
