@@ -49,6 +49,7 @@ MOVED: Final = {
     "protocol.spread": "protocol.log.spread",
     "protocol.storage_start": "protocol.log.storage_start",
     "protocol.tail": "protocol.log.tail",
+    "roles.admin.epoch_reads": "roles.admin.epochs",
     "roles.metadata_server.post": "roles.metadata_server.raft_transport",
     "roles.worker.absences": "roles.worker.unknown_invocations",
     "runtime.real.control_plane_application": "runtime.real.control_plane.application",

@@ -1,7 +1,7 @@
 """The cluster controller: observes the cluster, and carries out what `protocol.placement` decides.
 
     partition table, nodes ─┐                          ┌─▶ epoch metadata (compare-and-swap)
-    who is alive ───────────┤─▶ view ─▶ plan ─▶ decide ┤
+    living nodes ───────────┤─▶ view ─▶ plan ─▶ decide ┤
     processors' states ─────┤                          └─▶ ControlProcessors to workers
     epoch metadata, targets ┘
 

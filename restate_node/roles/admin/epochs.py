@@ -157,6 +157,16 @@ class EpochKeeper:
         return True
 
 
+async def read_epochs(
+    store: MetadataClient, partitions: Collection[PartitionId]
+) -> dict[PartitionId, EpochMetadata]:
+    """Read the placed partitions for a plan or a report. Raises MetadataError, CodecError."""
+    ordered = sorted(partitions)
+    values = await _for_each([epoch_metadata_key(p) for p in ordered], store.get)
+    found = zip(ordered, values, strict=True)
+    return {p: decode_epoch_metadata(value.data) for p, value in found if value is not None}
+
+
 def _version(known: KnownEpoch) -> int:
     return known.metadata.version if known.metadata is not None else INVALID_VERSION
 

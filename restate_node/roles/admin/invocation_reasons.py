@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.grpc_status import StatusCode, as_status
 from restate_node.types.introspection import SYS_VQUEUES
 from restate_node.types.invocation_messages import ReadRows, Rows
 from restate_node.types.invocations import parse_id_text, partition_key_of_id
@@ -18,18 +18,14 @@ async def explain_invocation(
     calls: PartitionCalls, request: ExplainInvocationRequest
 ) -> ExplainInvocationResponse:
     """Ask the leader of the invocation's partition. Raises GrpcError."""
-    try:
+    with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
         invocation = parse_id_text(request.id)
-    except ValueError as error:
-        raise GrpcError(StatusCode.INVALID_ARGUMENT, str(error)) from None
-    try:
+    with as_status(StatusCode.UNAVAILABLE, Unanswered):
         page = await calls.call(
             partition_key_of_id(invocation),
             lambda at: ReadRows(at, SYS_VQUEUES.name, invocation=invocation, columns=_COLUMNS),
             Rows,
         )
-    except Unanswered as error:
-        raise GrpcError(StatusCode.UNAVAILABLE, str(error)) from None
     if not page.rows:
         return ExplainInvocationResponse()
     queue, stage, status, waits_for = page.rows[0]

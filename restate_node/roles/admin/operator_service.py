@@ -15,7 +15,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.configuration_change import change_configuration, refusal_of
 from restate_node.roles.admin.configuration_message import read_choice, read_configuration
-from restate_node.roles.admin.epoch_reads import read_epochs
+from restate_node.roles.admin.epochs import read_epochs
 from restate_node.roles.admin.plans import Planned, plan_logs, plan_partitions
 from restate_node.roles.admin.storage_states import plan_storage_states
 from restate_node.roles.admin.why import event_message
@@ -114,7 +114,7 @@ class OperatorHandlers:
             case "partition_id":
                 events = self._sources.partition_events(PartitionId(request.partition_id))
             case _:
-                raise invalid_argument("say of which log or partition")
+                raise invalid_argument("log_id or partition_id is required")
         me = "" if self._metadata.me is None else str(self._metadata.me)
         return messages.GetEventsResponse(events=[event_message(event, me) for event in events])
 

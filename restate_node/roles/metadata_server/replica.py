@@ -2,7 +2,7 @@
 both.
 
     execute, read, change_members --+                +--> storage (one batch, one fsync)
-    receive (post) -----------------+--> RaftCore ---+--> post
+    receive ------------------------+--> RaftCore ---+--> transport
     tick ---------------------------+      Ready     +--> MetadataKv --> waiting callers
 
 The task handles one `Ready` at a time, in the order that `protocol.raft.ready` demands. Requests

@@ -49,7 +49,7 @@ from restate_node.roles.admin.rest.exchange import (
 )
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
 from restate_node.roles.admin.rest.limits import LimitHandlers
-from restate_node.roles.admin.rest.paths import AdminPath, describe
+from restate_node.roles.admin.rest.paths import AdminPath, describe, paths_of
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
@@ -139,12 +139,12 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
     )
     invocations = Invocations(sources.controls, sources.registry.watch)
     return [
-        *cluster.paths(),
-        *deployments.paths(),
-        *services.paths(),
+        *paths_of(cluster),
+        *paths_of(deployments),
+        *paths_of(services),
         *invocations.paths(),
-        *(ScheduleRoutes(sources.schedules).paths() if sources.schedules else ()),
-        *LimitHandlers(sources.flow).paths(),
+        *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
+        *paths_of(LimitHandlers(sources.flow)),
         AdminPath(
             "POST",
             "/query",

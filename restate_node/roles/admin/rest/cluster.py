@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
-from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.rest.paths import serves
 from restate_node.runtime.watch import Watch
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
 
@@ -74,41 +74,17 @@ class ClusterPages:
         self._nodes = nodes
         self._no_room = no_room
 
-    def paths(self) -> Sequence[AdminPath]:
-        return [
-            AdminPath(
-                "GET",
-                "/health",
-                self.health,
-                "Ask whether this node takes new work",
-                name="health",
-                answers={200: None},
-            ),
-            AdminPath(
-                "GET",
-                "/version",
-                self.version,
-                "Get the versions of server and API",
-                name="version",
-                answers={200: Versions},
-            ),
-            AdminPath(
-                "GET",
-                "/cluster-health",
-                self.cluster_health,
-                "List the members of the metadata store",
-                name="cluster_health",
-                answers={200: ClusterHealth},
-            ),
-        ]
-
+    @serves("GET /health", {200: None})
     async def health(self, _: Request) -> Response:
-        """503 while the node takes no new work. All other pages answer, to make room."""
+        """Ask whether this node takes new work."""
+        # 503 while the node takes no new work. All other pages answer, to make room.
         if (reason := self._no_room()) is not None:
             raise RequestRefused(503, reason)
         return Response()
 
+    @serves("GET /version", {200: Versions})
     async def version(self, _: Request) -> Response:
+        """Get the versions of server and API."""
         versions = Versions(
             version=self._about.version,
             min_admin_api_version=ADMIN_API_VERSION_MIN,
@@ -119,8 +95,10 @@ class ClusterPages:
         )
         return json_response(200, versions)
 
+    @serves("GET /cluster-health", {200: ClusterHealth})
     async def cluster_health(self, _: Request) -> Response:
-        """503 before there is a cluster."""
+        """List the members of the metadata store."""
+        # 503 before there is a cluster.
         nodes = self._nodes.value
         members = [
             node.id

@@ -11,7 +11,7 @@ POST   /deployments/bulk-delete        the same for many, in one change of the r
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from typing import Annotated, Any, Final, Literal, TypeVar
 from urllib.parse import SplitResult, quote, urlsplit
 
@@ -28,7 +28,7 @@ from restate_node.roles.admin.registry import (
     SchemaRegistry,
 )
 from restate_node.roles.admin.rest.exchange import RequestRefused, flag, json_response, read
-from restate_node.roles.admin.rest.paths import AdminPath, Parameter
+from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.roles.admin.rest.view_types import (
     DeploymentView,
     DetailedDeploymentView,
@@ -56,6 +56,7 @@ _OF_CONNECTIONS: Final = frozenset(
 )  # fmt: skip
 """Headers that HTTP/2 forbids in requests: a service ends the connection when it sees one."""
 
+_FORCE: Final = Parameter("force", bool, "Must be true: deployments are not drained")
 Result = TypeVar("Result")
 
 
@@ -124,64 +125,11 @@ class Deployments:
         self._registry = registry
         self._defaults = defaults
 
-    def paths(self) -> Sequence[AdminPath]:
-        one = "/deployments/{deployment}"
-        return [
-            AdminPath(
-                "POST",
-                "/deployments",
-                self.register,
-                "Discover and register a deployment",
-                name="create_deployment",
-                body=RegisterDeployment,
-                answers={200: RegistrationView, 201: RegistrationView},
-            ),
-            AdminPath(
-                "GET",
-                "/deployments",
-                self.list,
-                "List all deployments",
-                name="list_deployments",
-                answers={200: DeploymentList},
-            ),
-            AdminPath(
-                "POST",
-                "/deployments/bulk-delete",
-                self.remove_many,
-                "Delete several deployments",
-                name="bulk_delete_deployments",
-                body=DeleteDeployments,
-                answers={200: DeletedDeployments},
-            ),
-            AdminPath(
-                "GET",
-                one,
-                self.get,
-                "Get a deployment with its services",
-                name="get_deployment",
-                answers={200: DetailedDeploymentView},
-            ),
-            AdminPath(
-                "PATCH",
-                one,
-                self.update,
-                "Change the address or the headers of a deployment",
-                name="update_deployment",
-                body=UpdateDeployment,
-                answers={200: DetailedDeploymentView},
-            ),
-            AdminPath(
-                "DELETE",
-                one,
-                self.remove,
-                "Delete a deployment",
-                name="delete_deployment",
-                parameters=(Parameter("force", bool, "Must be true: deployments are not drained"),),
-                answers={202: None},
-            ),
-        ]
-
-    async def register(self, request: Request) -> Response:
+    @serves(
+        "POST /deployments", {200: RegistrationView, 201: RegistrationView}, body=RegisterDeployment
+    )
+    async def create_deployment(self, request: Request) -> Response:
+        """Discover and register a deployment."""
         wanted = await read(request, RegisterDeployment)
         address = _address(wanted)
         if address is None:
@@ -209,16 +157,37 @@ class Deployments:
             {"location": f"deployments/{deployment.id}"},
         )
 
-    async def list(self, _: Request) -> Response:
+    @serves("GET /deployments", {200: DeploymentList})
+    async def list_deployments(self, _: Request) -> Response:
+        """List all deployments."""
         known = self._registry.schema.deployments.values()
         newest = sorted(known, key=lambda deployment: (deployment.created_at_ms, deployment.id))
         return json_response(200, DeploymentList([deployment_view(item) for item in newest]))
 
-    async def get(self, request: Request) -> Response:
+    @serves("POST /deployments/bulk-delete", {200: DeletedDeployments}, body=DeleteDeployments)
+    async def bulk_delete_deployments(self, request: Request) -> Response:
+        """Delete several deployments."""
+        wanted = await read(request, DeleteDeployments, mismatch=400)
+        ids = [_checked_id(text) for text in dict.fromkeys(wanted.deployment_ids)]
+        if ids and not wanted.force:
+            raise _not_forced('"force": true')
+        removed = await changing(self._registry.remove_existing(ids))
+        failed = [
+            FailedDeletion(one, "not_found", _unknown(one).message)
+            for one in ids
+            if one not in removed
+        ]
+        return json_response(200, DeletedDeployments(removed, failed))
+
+    @serves("GET /deployments/{deployment}", {200: DetailedDeploymentView})
+    async def get_deployment(self, request: Request) -> Response:
+        """Get a deployment with its services."""
         deployment = self._find(request)
         return json_response(200, detailed_deployment_view(deployment, self._defaults))
 
-    async def update(self, request: Request) -> Response:
+    @serves("PATCH /deployments/{deployment}", {200: DetailedDeploymentView}, body=UpdateDeployment)
+    async def update_deployment(self, request: Request) -> Response:
+        """Change the address or the headers of a deployment."""
         deployment = _deployment_id(request)
         wanted = await read(request, UpdateDeployment)
         known = self._find(request)
@@ -242,25 +211,14 @@ class Deployments:
         view = detailed_deployment_view(registered.deployment, self._defaults)
         return json_response(200, view)
 
-    async def remove(self, request: Request) -> Response:
+    @serves("DELETE /deployments/{deployment}", {202: None}, _FORCE)
+    async def delete_deployment(self, request: Request) -> Response:
+        """Delete a deployment."""
         deployment = _deployment_id(request)
         if not flag(request, "force"):
             raise _not_forced("?force=true")
         await changing(self._registry.remove(deployment))
         return Response(status_code=202)
-
-    async def remove_many(self, request: Request) -> Response:
-        wanted = await read(request, DeleteDeployments, mismatch=400)
-        ids = [_checked_id(text) for text in dict.fromkeys(wanted.deployment_ids)]
-        if ids and not wanted.force:
-            raise _not_forced('"force": true')
-        removed = await changing(self._registry.remove_existing(ids))
-        failed = [
-            FailedDeletion(one, "not_found", _unknown(one).message)
-            for one in ids
-            if one not in removed
-        ]
-        return json_response(200, DeletedDeployments(removed, failed))
 
     def _find(self, request: Request) -> Deployment:
         deployment = _deployment_id(request)
@@ -271,7 +229,7 @@ class Deployments:
 
 
 async def changing(work: Awaitable[Result]) -> Result:
-    """The result of a change to the registry; raises Refused."""
+    """The result of a change to the registry; raises RequestRefused."""
     try:
         return await work
     except RegistryRefused as refused:
@@ -300,7 +258,7 @@ def _not_forced(how: str) -> RequestRefused:
 
 
 def _address(wanted: RegisterDeployment | UpdateDeployment) -> str | None:
-    """Where the deployment is, in one spelling; raises Refused."""
+    """Where the deployment is, in one spelling; raises RequestRefused."""
     if wanted.auth is not None:
         raise RequestRefused(
             501,
@@ -331,7 +289,7 @@ def _invalid(field: str, error: ValueError) -> RequestRefused:
 
 
 def normal_uri(uri: str) -> str:
-    """One spelling for one address; raises Refused for what is no address over HTTP."""
+    """One spelling for one address; raises RequestRefused unless it is an HTTP address."""
     try:
         plain = "".join(letter if letter.isascii() else quote(letter) for letter in uri.strip())
         if len(plain) > URI_CHARACTERS_MAX:

@@ -86,7 +86,7 @@ async def read(request: Request, shape: type[Body], *, mismatch: int = 422) -> B
 
 
 def flag(request: Request, name: str) -> bool:
-    """`?name=true`; raises Refused for anything else than true and false."""
+    """`?name=true`; raises RequestRefused for anything else than true and false."""
     value = request.query_params.get(name, "false")
     if value not in ("true", "false"):
         raise RequestRefused(400, f"The query parameter '{name}' is invalid: write true or false")
@@ -94,7 +94,7 @@ def flag(request: Request, name: str) -> bool:
 
 
 def duration_ms(name: str, text: str | None) -> int | None:
-    """Of a field; raises Refused for what is no duration."""
+    """Parse the duration in a field. Raises RequestRefused."""
     if text is None:
         return None
     try:

@@ -215,7 +215,7 @@ class Invocations:
             raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
 
     async def _resumed(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """Raises Refused."""
+        """Raises RequestRefused."""
         where = _where(options, _KEEP)
         if where == _KEEP:
             return ControlRequest(Control.RESUME, invocation)
@@ -227,7 +227,7 @@ class Invocations:
         return ControlRequest(Control.RESUME, invocation, deployment.id)
 
     async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """Raises Refused."""
+        """Raises RequestRefused."""
         length, where = _from(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
         again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length)
@@ -252,7 +252,7 @@ class Invocations:
         return standing
 
     def _find(self, standing: PinnedService, where: str) -> Deployment:
-        """The deployment that is meant, if it has the service; raises Refused."""
+        """The deployment that is meant, if it has the service; raises RequestRefused."""
         schema, service = self._schema.value, standing.service
         name = standing.deployment if where == _KEEP else where
         found = schema.deployments.get(name or "")
@@ -283,7 +283,7 @@ def _invocation(text: str) -> RawInvocationId:
 
 
 def _where(options: _Options, default: str) -> str:
-    """`keep`, `latest` or the id of a deployment; raises Refused."""
+    """`keep`, `latest` or the id of a deployment; raises RequestRefused."""
     text = options.get("deployment", default)
     if text.lower() in (_KEEP, _LATEST):
         return text.lower()
@@ -297,7 +297,7 @@ def _where(options: _Options, default: str) -> str:
 
 
 def _from(options: _Options) -> int:
-    """The last entry of the journal that is kept; raises Refused."""
+    """The last entry of the journal that is kept; raises RequestRefused."""
     text = options.get("from", "0")
     is_number = text.isascii() and text.isdecimal() and len(text) <= _DIGITS_MAX
     if not is_number or int(text) > _INDEX_MAX:
@@ -308,7 +308,7 @@ def _from(options: _Options) -> int:
 
 
 def _check_version(standing: PinnedService, deployment: Deployment) -> None:
-    """A journal is read by the version that wrote it; raises Refused."""
+    """A journal is read by the version that wrote it; raises RequestRefused."""
     version = standing.protocol_version
     lowest, highest = deployment.protocol_version_min, deployment.protocol_version_max
     if version is not None and not lowest <= version <= highest:

@@ -13,7 +13,7 @@ from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
-from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.rest.paths import serves
 from restate_node.types.rules import Rule, parse_queue_id
 from restate_node.wire.storage_codec import CodecError
 
@@ -24,58 +24,28 @@ class LimitHandlers:
     def __init__(self, flow: FlowControl | None) -> None:
         self._flow = flow
 
-    def paths(self) -> list[AdminPath]:
-        return [
-            AdminPath(
-                "PUT",
-                "/limits/rules",
-                self.put_rules,
-                "Create or replace rules, all or none",
-                name="upsert_rules",
-                body=list[PutRule],
-                answers={200: list[Rule]},
-            ),
-            AdminPath(
-                "POST",
-                "/limits/rules/bulk-delete",
-                self.delete_rules,
-                "Delete rules, and list the patterns that existed",
-                name="bulk_delete_rules",
-                body=list[DeleteRule],
-                answers={200: list[str]},
-            ),
-            AdminPath(
-                "POST",
-                "/vqueues/{id}/pause",
-                self.pause_queue,
-                "Start no more invocations of a queue",
-                name="pause_vqueue",
-                answers={202: None},
-            ),
-            AdminPath(
-                "POST",
-                "/vqueues/{id}/resume",
-                self.resume_queue,
-                "Resume a paused queue",
-                name="resume_vqueue",
-                answers={202: None},
-            ),
-        ]
-
-    async def put_rules(self, request: Request) -> Response:
+    @serves("PUT /limits/rules", {200: list[Rule]}, body=list[PutRule])
+    async def upsert_rules(self, request: Request) -> Response:
+        """Create or replace rules, all or none."""
         puts = await read(request, list[PutRule])
         with self._control() as flow:
             return json_response(200, await flow.put(puts))
 
-    async def delete_rules(self, request: Request) -> Response:
+    @serves("POST /limits/rules/bulk-delete", {200: list[str]}, body=list[DeleteRule])
+    async def bulk_delete_rules(self, request: Request) -> Response:
+        """Delete rules, and list the patterns that existed."""
         deletes = await read(request, list[DeleteRule])
         with self._control() as flow:
             return json_response(200, await flow.delete(deletes))
 
-    async def pause_queue(self, request: Request) -> Response:
+    @serves("POST /vqueues/{id}/pause", {202: None})
+    async def pause_vqueue(self, request: Request) -> Response:
+        """Start no more invocations of a queue."""
         return await self._set_paused(request, True)
 
-    async def resume_queue(self, request: Request) -> Response:
+    @serves("POST /vqueues/{id}/resume", {202: None})
+    async def resume_vqueue(self, request: Request) -> Response:
+        """Resume a paused queue."""
         return await self._set_paused(request, False)
 
     async def _set_paused(self, request: Request, is_paused: bool) -> Response:

@@ -10,15 +10,17 @@ appear in the document, and in clients that are generated from it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler
 
+Method = TypeVar("Method", bound=Callable[..., Any])
 _JSON: Final = "application/json"
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
@@ -50,6 +52,32 @@ class AdminPath:
     parameters: tuple[Parameter, ...] = ()
     binary_type: str | None = None
     """The media type of answers to clients that do not ask for JSON."""
+
+
+def serves(
+    request: str, answers: Mapping[int, Any], *parameters: Parameter, body: Any = None
+) -> Callable[[Method], Method]:
+    """Declare a method as the handler of a request such as `GET /version`. Its name and docstring
+    are the name and summary of the operation.
+    """
+
+    def declare(handler: Method) -> Method:
+        row = partial(
+            AdminPath, *request.split(), answers=answers, parameters=parameters, body=body
+        )
+        vars(handler)["row"] = row
+        return handler
+
+    return declare
+
+
+def paths_of(handlers: object) -> list[AdminPath]:
+    """The rows of the methods with `serves`, in their order."""
+    return [
+        method.row(getattr(handlers, name), (method.__doc__ or "").removesuffix("."), name=name)
+        for name, method in vars(type(handlers)).items()
+        if hasattr(method, "row")
+    ]
 
 
 def describe(paths: Iterable[AdminPath], version: str) -> dict[str, Any]:

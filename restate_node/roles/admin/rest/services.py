@@ -6,7 +6,6 @@ PATCH /services/{service}                              POST /services/{service}/
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated, Any, Protocol
 
 import msgspec
@@ -19,7 +18,7 @@ from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.deployments import changing
 from restate_node.roles.admin.rest.exchange import RequestRefused, duration_ms, json_response, read
 from restate_node.roles.admin.rest.openapi import openapi_of
-from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.rest.paths import serves
 from restate_node.roles.admin.rest.view_types import DurationText, HandlerView, ServiceView
 from restate_node.roles.admin.rest.views import handler_view, handler_views, service_view
 from restate_node.types.offsets import Lsn
@@ -90,78 +89,21 @@ class ServiceHandlers:
         self._defaults = defaults
         self._ingress_endpoint = ingress_endpoint
 
-    def paths(self) -> Sequence[AdminPath]:
-        one = "/services/{service}"
-        return [
-            AdminPath(
-                "GET",
-                "/services",
-                self.list,
-                "List all services",
-                name="list_services",
-                answers={200: ServiceList},
-            ),
-            AdminPath(
-                "GET",
-                one,
-                self.get,
-                "Get a service with its handlers",
-                name="get_service",
-                answers={200: ServiceView},
-            ),
-            AdminPath(
-                "PATCH",
-                one,
-                self.modify,
-                "Change options of a service",
-                name="modify_service",
-                body=ModifyService,
-                answers={200: ServiceView},
-            ),
-            AdminPath(
-                "GET",
-                one + "/handlers",
-                self.list_handlers,
-                "List the handlers of a service",
-                name="list_service_handlers",
-                answers={200: HandlerList},
-            ),
-            AdminPath(
-                "GET",
-                one + "/handlers/{handler}",
-                self.get_handler,
-                "Get a handler",
-                name="get_service_handler",
-                answers={200: HandlerView},
-            ),
-            AdminPath(
-                "GET",
-                one + "/openapi",
-                self.openapi,
-                "Get the OpenAPI document for clients of a service",
-                name="get_service_openapi",
-                answers={200: dict[str, Any]},
-            ),
-            AdminPath(
-                "POST",
-                one + "/state",
-                self.modify_state,
-                "Replace the state of an object or a workflow",
-                name="modify_service_state",
-                body=ModifyState,
-                answers={202: None},
-            ),
-        ]
-
-    async def list(self, _: Request) -> Response:
+    @serves("GET /services", {200: ServiceList})
+    async def list_services(self, _: Request) -> Response:
+        """List all services."""
         schema = self._registry.schema
         views = [self._view(*_known(schema, name)) for name in schema.service_names()]
         return json_response(200, ServiceList(views))
 
-    async def get(self, request: Request) -> Response:
+    @serves("GET /services/{service}", {200: ServiceView})
+    async def get_service(self, request: Request) -> Response:
+        """Get a service with its handlers."""
         return json_response(200, self._view(*self._find(request)))
 
-    async def modify(self, request: Request) -> Response:
+    @serves("PATCH /services/{service}", {200: ServiceView}, body=ModifyService)
+    async def modify_service(self, request: Request) -> Response:
+        """Change options of a service."""
         name: str = request.path_params["service"]
         wanted = await read(request, ModifyService)
         change = ServiceChange(
@@ -175,10 +117,14 @@ class ServiceHandlers:
         schema = await changing(self._registry.modify(name, change))
         return json_response(200, self._view(*_known(schema, name)))
 
-    async def list_handlers(self, request: Request) -> Response:
+    @serves("GET /services/{service}/handlers", {200: HandlerList})
+    async def list_service_handlers(self, request: Request) -> Response:
+        """List the handlers of a service."""
         return json_response(200, HandlerList(handler_views(*self._find(request))))
 
-    async def get_handler(self, request: Request) -> Response:
+    @serves("GET /services/{service}/handlers/{handler}", {200: HandlerView})
+    async def get_service_handler(self, request: Request) -> Response:
+        """Get a handler."""
         service_name: str = request.path_params["service"]
         name: str = request.path_params["handler"]
         service = self._registry.schema.service(service_name)
@@ -189,11 +135,15 @@ class ServiceHandlers:
             raise RequestRefused(404, text)
         return json_response(200, handler_view(deployment, service, handler))
 
-    async def openapi(self, request: Request) -> Response:
+    @serves("GET /services/{service}/openapi", {200: dict[str, Any]})
+    async def get_service_openapi(self, request: Request) -> Response:
+        """Get the OpenAPI document for clients of a service."""
         _, service = self._find(request)
         return json_response(200, openapi_of(service, self._ingress_endpoint))
 
-    async def modify_state(self, request: Request) -> Response:
+    @serves("POST /services/{service}/state", {202: None}, body=ModifyState)
+    async def modify_service_state(self, request: Request) -> Response:
+        """Replace the state of an object or a workflow."""
         wanted = await read(request, ModifyState)
         try:
             scope = parse_scope(wanted.scope)

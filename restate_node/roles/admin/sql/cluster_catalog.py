@@ -1,9 +1,9 @@
 """The tables about the cluster, for `restatectl sql`.
 
-Rows come from what every admin node knows: the shared metadata, what the failure detector believes,
-what nodes report of their processors, and the epoch metadata in the metadata store. What only a
-node itself knows (its configuration, its loglets, its readers) it is asked for; one that does not
-answer is named in the answer, for the operator wants to see the others all the more.
+Most rows come from this admin node: the shared metadata, the failure detector, the reports of
+processors, and the epoch metadata in the metadata store. A scan asks each node for its own
+configuration, loglets and readers. If a node does not answer, the result names it and still has the
+rows of the others, because the operator needs them most during a failure.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.cluster_state import ClusterStateCollector
-from restate_node.roles.admin.epoch_reads import read_epochs
+from restate_node.roles.admin.epochs import read_epochs
 from restate_node.roles.admin.liveness import Liveness
 from restate_node.roles.admin.sql.sources import Missing, Restriction, RowScan, RowsUnavailable
 from restate_node.types import cluster_tables as tables

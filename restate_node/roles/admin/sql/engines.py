@@ -14,16 +14,17 @@ from restate_node.roles.admin.liveness import Liveness
 from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
 from restate_node.roles.admin.sql.engine import QueryEngine, QueryLimits, QueryMemory
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
-from restate_node.roles.admin.sql.user_catalog import ReadRules, Registry, UserRows
+from restate_node.roles.admin.sql.user_catalog import ReadRules, UserRows
 from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.introspection import USER_TABLES
+from restate_node.types.schema import Schema
 
 
 def user_engine(
     metadata: MetadataCache,
     liveness: Liveness,
     fabric: Fabric,
-    registry: Callable[[], Registry],
+    registry: Callable[[], Schema],
     memory: QueryMemory,
     limits: QueryLimits | None = None,
     rules: ReadRules | None = None,

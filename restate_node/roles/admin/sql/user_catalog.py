@@ -1,14 +1,13 @@
 """The tables about services and invocations, for `POST /query`.
 
-What runs is known to the leaders of partitions, what is registered to every node. Of the latter
-this module sees only what it shows.
+The leaders of partitions have the rows of invocations, and every node has the schema.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.sql.sources import (
@@ -27,55 +26,10 @@ from restate_node.types.introspection import (
     SqlTable,
 )
 from restate_node.types.rules import Rule, RuleBook
-from restate_node.types.targets import ServiceType
+from restate_node.types.schema import Deployment, Schema, Service
 from restate_node.wire.storage_codec import CodecError
 
 PAGE_RULES_MAX: Final = 1024
-
-
-class RegisteredService(Protocol):
-    """One revision of a service."""
-
-    @property
-    def revision(self) -> int: ...
-
-    @property
-    def public(self) -> bool: ...
-
-    @property
-    def type(self) -> ServiceType: ...
-
-
-class RegisteredDeployment(Protocol):
-    """One version of a user's code."""
-
-    @property
-    def id(self) -> str: ...
-
-    @property
-    def uri(self) -> str: ...
-
-    @property
-    def is_function(self) -> bool: ...
-
-    @property
-    def created_at_ms(self) -> int: ...
-
-    @property
-    def protocol_version_min(self) -> int: ...
-
-    @property
-    def protocol_version_max(self) -> int: ...
-
-    @property
-    def services(self) -> Mapping[str, RegisteredService]: ...
-
-
-class Registry(Protocol):
-    """All that is registered, at one version."""
-
-    @property
-    def deployments(self) -> Mapping[str, RegisteredDeployment]: ...
 
 
 ReadRules = Callable[[], Awaitable[RuleBook]]
@@ -109,7 +63,7 @@ class UserRows:
     def __init__(
         self,
         partitions: RowSource,
-        registry: Callable[[], Registry],
+        registry: Callable[[], Schema],
         rules: ReadRules | None = None,
     ) -> None:
         self._rules = rules
@@ -126,7 +80,7 @@ class UserRows:
                 return KnownRows([]) if self._rules is None else RuleRows(self._rules)
 
 
-def registered_rows(table: SqlTable, registry: Registry) -> list[list[Any]]:
+def registered_rows(table: SqlTable, registry: Schema) -> list[list[Any]]:
     """Of the two tables about what is registered."""
     if table is SYS_DEPLOYMENT:
         return [_deployment_row(deployment) for deployment in registry.deployments.values()]
@@ -151,7 +105,7 @@ def _rule_row(rule: Rule) -> list[Any]:
     )
 
 
-def _deployment_row(deployment: RegisteredDeployment) -> list[Any]:
+def _deployment_row(deployment: Deployment) -> list[Any]:
     return SYS_DEPLOYMENT.row(
         {
             "id": deployment.id,
@@ -165,9 +119,9 @@ def _deployment_row(deployment: RegisteredDeployment) -> list[Any]:
     )
 
 
-def _service_rows(registry: Registry) -> list[list[Any]]:
+def _service_rows(registry: Schema) -> list[list[Any]]:
     """Each service once, as it is in its latest revision."""
-    latest: dict[str, tuple[RegisteredService, str]] = {}
+    latest: dict[str, tuple[Service, str]] = {}
     for deployment in registry.deployments.values():
         for name, service in deployment.services.items():
             if name not in latest or latest[name][0].revision < service.revision:
