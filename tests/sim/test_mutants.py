@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from inspect import getclosurevars, signature
 
 import pytest
 
@@ -47,6 +48,18 @@ def test_mutants_fit_into_the_product(name: str) -> None:
         assert getattr(substitution.owner, substitution.name) is before
 
 
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
+    """Goal: a mutant does not count as found because it raises a TypeError. Method: bind the
+    parameters of the original function to it.
+    """
+    for substitution in MUTANTS[name].substitutions:
+        captured = getclosurevars(substitution.make).nonlocals
+        if "value" not in captured:
+            original = getattr(substitution.owner, substitution.name)
+            signature(captured["substitute"]).bind(original, *signature(original).parameters)
+
+
 def first_failure(name: str) -> Report:
     for seed in range(1, SEEDS_MAX + 1):
         report = run_seed(RunOptions(seed, mutant=name))
@@ -82,7 +95,7 @@ TELLING = {
     "attach-loses-outcome": ("P12", 4),
     "pause-is-only-said": ("P13", 7),
 }
-"""Who tells, and a seed at which to begin: not every run has an occasion."""
+"""The checker that reports it, and a seed at which to begin: not every run has an occasion."""
 
 
 @pytest.mark.slow

@@ -58,9 +58,11 @@ class FastClock:
 
 
 @mutant(leader_work, "Timers")
-def timer_early(inner: Original, store: PartitionStore, term: Term, clock: Clock) -> Timers:
+def timer_early(
+    inner: Original, store: PartitionStore, term: Term, clock: Clock, *others: object
+) -> Timers:
     """Timers fire almost a second before their time (P7)."""
-    return inner(store, term, FastClock(clock))
+    return inner(store, term, FastClock(clock), *others)
 
 
 class CarelessAppender:

@@ -65,10 +65,10 @@ def cancel_wakes_nobody(
 @mutant(lifecycle, "respond")
 def attach_loses_outcome(inner: Original, *arguments: object) -> None:
     """An invocation that attached to another one gets its end without the outcome (P12)."""
-    *receiver, kind, outcome = arguments
+    *receiver, kind, outcome, life = arguments
     if kind is MessageType.ATTACH_INVOCATION_COMPLETION:
         outcome = Success(b"")
-    inner(*receiver, kind, outcome)
+    inner(*receiver, kind, outcome, life)
 
 
 @mutant(restart, "begin")

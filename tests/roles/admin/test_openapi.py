@@ -70,7 +70,7 @@ async def test_every_operation_answers_as_described() -> None:
 async def visit_services(tour: Tour, restate: Cluster) -> None:
     for path in ("", "/Signup", "/Counter/handlers", "/Counter/handlers/add"):
         await tour(f"GET /services{path}")
-    await tour("GET /services/Nobody", fails=True)
+    await tour("GET /services/Missing", fails=True)
     validate(await tour("GET /services/Counter/openapi"))
     await tour("PATCH /services/Greeter", {"journal_retention": "1h"})
     patch = {"object_key": "ann", "scope": "s", "new_state": {"total": [55]}}
