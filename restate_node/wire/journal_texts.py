@@ -64,6 +64,8 @@ _NO_SPAN: Final = {
 _CREDENTIALS: Final = frozenset(("authorization", "proxy-authorization", "cookie"))
 STEP_BYTES: Final = 64 * 1024
 """Of a payload: each byte is a number in the text, and takes 35 ns."""
+_GAP: Final = "\0"
+"""Marks the place of a larger payload. JSON escapes this character everywhere else."""
 _SHORT: Final = {kind: kind.name.title().replace("_", "") for kind in MessageType}
 
 
@@ -104,14 +106,15 @@ class LargeText:
 
     def steps(self) -> Generator[None, None, str]:
         """Write it step by step; returns the text."""
-        for octets in self._large:
-            numbers: list[bytes] = []
+        first, *behind = _json(self._content).split(_GAP)
+        parts = [first]
+        for octets, text in zip(self._large, behind, strict=True):
             for start in range(0, len(octets.value), STEP_BYTES):
-                piece = octets.value[start : start + STEP_BYTES]
-                numbers.append(msgspec.json.encode(list(piece))[1:-1])
+                numbers = _json(list(octets.value[start : start + STEP_BYTES]))[1:-1]
+                parts += ("," if start else "[", numbers)
                 yield
-            octets.text = msgspec.Raw(b"[%b]" % b",".join(numbers))
-        return _json(self._content)
+            parts += ("]", text)
+        return "".join(parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,12 +399,10 @@ def _utf8(raw: bytes) -> str:
 class _Octets:
     """Bytes that the texts show as a list of numbers."""
 
-    __slots__ = ("text", "value")
+    __slots__ = ("value",)
 
     def __init__(self, value: bytes) -> None:
         self.value = value
-        self.text: msgspec.Raw | None = None
-        """As `LargeText` has written it."""
 
 
 def _octets_in(content: object) -> Iterator[_Octets]:
@@ -417,7 +418,7 @@ def _octets_in(content: object) -> Iterator[_Octets]:
 
 def _numbers(octets: object) -> list[int] | msgspec.Raw:
     assert isinstance(octets, _Octets), octets
-    return list(octets.value) if octets.text is None else octets.text
+    return list(octets.value) if len(octets.value) <= STEP_BYTES else msgspec.Raw(_GAP)
 
 
 _encode = msgspec.json.Encoder(enc_hook=_numbers).encode
