@@ -291,6 +291,7 @@ async def test_a_store_survives_a_full_disk(tmp_path: Path, options: StoreOption
         assert refused.value.__traceback__ is not None
         put(store, b"000", b"")
         await store.sync()
+        await store.compact()  # A pending compaction would fill the disk before the next write.
     await store.close()
 
 
@@ -367,3 +368,25 @@ async def test_families_are_appended_never_reordered(tmp_path: Path) -> None:
 def test_errors_are_told_apart(text: str, expected: type[StoreError]) -> None:
     """Goal: an error says what to do. Method: RocksDB's words, as captured from it."""
     assert type(store_error(Exception(text), "write")) is expected
+
+
+@pytest.mark.skipif(not Path("/proc/thread-self/io").exists(), reason="needs counters of Linux")
+async def test_a_lookup_reads_little_of_a_large_table(tmp_path: Path) -> None:
+    """Goal: lookups do not slow down as a store grows. Method: a filter larger than the cache."""
+
+    def bytes_read() -> int:
+        return int(Path("/proc/thread-self/io").read_text().split()[1])
+
+    store = RocksStore(tmp_path / "s", NO_LOG, StoreMemory(block_cache_bytes_max=32 * 1024))
+    batch = store.batch()
+    for number in range(50_000):
+        batch.put("data", b"%d" % number, b"")
+    store.write(batch)
+    await store.compact()
+    await store.reopen()
+    before = bytes_read()
+    found = [store.get("data", b"%dx" % number) for number in range(100)]
+    each = (bytes_read() - before) / len(found)
+    await store.close()
+    assert set(found) == {None}
+    assert each < 16 * 1024

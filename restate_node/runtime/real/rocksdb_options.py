@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from rocksdict import (
+    BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
     DBCompressionType,
@@ -132,6 +133,10 @@ def _bound_memory(tuned: Options, options: StoreOptions, memory: StoreMemory) ->
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_pin_l0_filter_and_index_blocks_in_cache(True)
     tables.set_bloom_filter(BLOOM_BITS_PER_KEY, False)
+    # Both are stored in small blocks. The whole filter of a large table does not fit into a shard
+    # of the cache, so each lookup would read it from the file again.
+    tables.set_index_type(BlockBasedIndexType.two_level_index_search())
+    tables.set_partition_filters(True)
     tuned.set_block_based_table_factory(tables)
 
 
