@@ -37,6 +37,7 @@ class Moment:
     before: str = ""
     after: str = ""
     """Text around it in tables."""
+    is_planned: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,7 @@ class Columns(Generic[Row]):
         if not isinstance(value, Moment):
             return value
         assert times is not None, f"{column.title} needs the format of moments"
-        return f"{value.before}{times.moment(value.unix_ms)}{value.after}"
+        return value.before + times.moment(value.unix_ms, is_planned=value.is_planned) + value.after
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,9 +41,13 @@ class TimeStyle:
     format: TimeFormat
     now_ms: int
 
-    def moment(self, unix_ms: int) -> str:
-        """A moment in milliseconds since 1970."""
+    def moment(self, unix_ms: int, *, is_planned: bool = False) -> str:
+        """A moment in milliseconds since 1970. Only a planned one can lie in the future: for
+        others, that means that clocks differ.
+        """
         match self.format:
+            case TimeFormat.HUMAN if is_planned and unix_ms > self.now_ms:
+                return f"in {precise(unix_ms - self.now_ms)}"
             case TimeFormat.HUMAN:
                 return f"{precise(max(0, self.now_ms - unix_ms))} ago"
             case TimeFormat.ISO8601:

@@ -185,6 +185,7 @@ def test_moments_follow_the_time_format(form: TimeFormat, text: str) -> None:
     moment_ms = 1_795_415_995_684
     assert TimeStyle(form, moment_ms + 1_064).moment(moment_ms) == text
     assert TimeStyle(TimeFormat.HUMAN, 0).moment(5) == "0 ms ago"
+    assert TimeStyle(TimeFormat.HUMAN, 0).moment(5, is_planned=True) == "in 5 ms"
 
 
 def test_inner_options_win_and_environment_is_last() -> None:

@@ -33,7 +33,7 @@ def _when(view: ScheduleView) -> str:
 
 
 def _moment(time: datetime) -> Moment:
-    return Moment(unix_ms_of(time))
+    return Moment(unix_ms_of(time), is_planned=True)
 
 
 def _option(metavar: str, text: str) -> Any:
