@@ -144,9 +144,12 @@ async def measure(arguments: argparse.Namespace, directory: Path) -> dict[str, f
 
         await CLIENTS[arguments.client](place.ingress_port, records)
         accepted = so_far("accepted")
+        completed = await asyncio.to_thread(completed_count, place)
+        accepted["accepted: records that have run"] = completed - earlier
         async with asyncio.timeout(STALL_S + count / RECORDS_PER_S_MIN):
-            while await asyncio.to_thread(completed_count, place) < earlier + count:  # noqa: ASYNC110
+            while completed < earlier + count:
                 await asyncio.sleep(SCRAPE_PAUSE_S)
+                completed = await asyncio.to_thread(completed_count, place)
         return accepted | so_far("sustained")
 
 

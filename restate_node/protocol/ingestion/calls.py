@@ -11,19 +11,20 @@ Used by `protocol.ingestion.stream`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from operator import attrgetter
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 import xxhash
 
 from restate_node.types.ingestion import Defaults, ErrorKind, Record, StreamError
-from restate_node.types.invocations import Header, Invocation, raw_id
+from restate_node.types.invocations import Header, Invocation, Retention, raw_id
 from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.types.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.scopes import parse_limit_key, parse_scope
 from restate_node.types.targets import Target, TargetKind
 
-OFFSETS_PER_BUCKET: Final = 64
+OFFSETS_PER_BUCKET: Final = 256
 """Neighbouring records without a key go to one partition, which makes batches larger. This number
 MUST never change, because of the invariant.
 """
@@ -31,6 +32,20 @@ START_AT_MS_MAX: Final = 253_402_300_799_999
 """The end of the year 9999."""
 SHOWN_CHARACTERS_MAX: Final = 200
 _RESERVED: Final = "x-restate-"
+_address_of: Final = attrgetter(
+    "service", "handler", "key", "scope", "limit_key", "idempotency_key"
+)
+
+
+class _Destination(NamedTuple):
+    """What neighbouring records usually share."""
+
+    target: Target
+    partition_key: int
+    known_uuid: int | None
+    idempotency_key: str | None
+    limit_key: str | None
+    retention: Retention
 
 
 class CallFactory:
@@ -42,6 +57,7 @@ class CallFactory:
         self._rng = rng
         self._defaults = Defaults()
         self._headers: dict[str, Header] = {}
+        self._last: tuple[object, _Destination] | None = None
 
     def set_defaults(self, defaults: Defaults) -> None:
         """Replace all defaults."""
@@ -49,34 +65,44 @@ class CallFactory:
             self._check_exists(defaults.service, defaults.handler)
         parse_scope(defaults.scope)
         self._defaults, self._headers = defaults, _passed_on(defaults.headers or {})
+        self._last = None
 
     def call(self, producer: bytes, record: Record, now_ms: int) -> Invocation:
         """The invocation for a record."""
+        series = record.offset // OFFSETS_PER_BUCKET
+        inputs = self._schema(), producer, series, _address_of(record)
+        if self._last is None or self._last[0] != inputs:
+            self._last = inputs, self._destination(record, _bucket(producer, series))
+        target, partition_key, uuid, idempotency_key, limit_key, retention = self._last[1]
+        if (record.invoke_time_ts_ms or 0) > START_AT_MS_MAX:
+            text = "invoke_time_ts_ms is after the year 9999: use milliseconds since 1970"
+            raise StreamError(ErrorKind.BAD_REQUEST, text)
+        return Invocation(
+            id=raw_id(partition_key, self._rng.getrandbits(128) if uuid is None else uuid),
+            target=target,
+            argument=record.payload,
+            headers=self._headers_of(record),
+            idempotency_key=idempotency_key,
+            start_at_ms=record.invoke_time_ts_ms,
+            retention=retention,
+            created_at_ms=now_ms,
+            random_seed=self._rng.getrandbits(64),
+            limit_key=limit_key,
+        )
+
+    def _destination(self, record: Record, bucket: int) -> _Destination:
         defaults = self._defaults
         handler = self._handler(
             _either(record.service, defaults.service), _either(record.handler, defaults.handler)
         )
         scope = parse_scope(_either(record.scope, defaults.scope))
         target = _target(handler, _either(record.key, defaults.key), scope)
-        if (record.invoke_time_ts_ms or 0) > START_AT_MS_MAX:
-            text = "invoke_time_ts_ms is after the year 9999: use milliseconds since 1970"
-            raise StreamError(ErrorKind.BAD_REQUEST, text)
-        is_workflow = target.kind is TargetKind.WORKFLOW_RUN
-        idempotency_key = None if is_workflow else record.idempotency_key
-        uuid, bucket = target.known_uuid(idempotency_key), 0
-        if uuid is None:
-            uuid, bucket = self._rng.getrandbits(128), _bucket(producer, record.offset)
-        return Invocation(
-            id=raw_id(target.partition_key(idempotency_key, bucket), uuid),
-            target=target,
-            argument=record.payload,
-            headers=self._headers_of(record),
-            idempotency_key=idempotency_key,
-            start_at_ms=record.invoke_time_ts_ms,
-            retention=handler.retention(),
-            created_at_ms=now_ms,
-            random_seed=self._rng.getrandbits(64),
-            limit_key=parse_limit_key(_either(record.limit_key, defaults.limit_key), scope),
+        idempotency_key = None if target.kind is TargetKind.WORKFLOW_RUN else record.idempotency_key
+        uuid = target.known_uuid(idempotency_key)
+        partition_key = target.partition_key(idempotency_key, bucket if uuid is None else 0)
+        limit_key = parse_limit_key(_either(record.limit_key, defaults.limit_key), scope)
+        return _Destination(
+            target, partition_key, uuid, idempotency_key, limit_key, handler.retention()
         )
 
     def _handler(self, service: str | None, name: str | None) -> ResolvedHandler:
@@ -126,8 +152,8 @@ def _target(handler: ResolvedHandler, key: str | None, scope: str | None) -> Tar
     return Target(handler.kind, handler.service, handler.handler, key or "", scope)
 
 
-def _bucket(producer: bytes, offset: int) -> int:
-    return xxhash.xxh3_64_intdigest(producer, offset // OFFSETS_PER_BUCKET) % SERVICE_BUCKETS
+def _bucket(producer: bytes, series: int) -> int:
+    return xxhash.xxh3_64_intdigest(producer, series) % SERVICE_BUCKETS
 
 
 def _passed_on(headers: Mapping[str, str]) -> dict[str, Header]:

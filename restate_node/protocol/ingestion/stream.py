@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import Final, assert_never
 
 from restate_node.protocol.ingestion.calls import CallFactory
@@ -116,10 +117,10 @@ class IngestionStream:
         assert self._producer is not None, "records come after the start"
         self._writing = self._waiting.popleft()
         by_partition: dict[PartitionId, list[OffsetCall]] = {}
-        for offset, call in self._writing.calls:
-            partition = table.partition_of(partition_key_of_id(call.id))
+        for key, calls in groupby(self._writing.calls, lambda one: partition_key_of_id(one[1].id)):
+            partition = table.partition_of(key)
             assert partition is not None, "the table covers all keys"
-            by_partition.setdefault(partition.id, []).append((offset, call))
+            by_partition.setdefault(partition.id, []).extend(calls)
         is_burst = len(self._writing.calls) > BURST_RECORDS
         return [
             IngestBatch(partition, self._producer, tuple(calls), is_burst)

@@ -15,6 +15,7 @@ from restate_node.protocol.partition.commands import ingest
 from restate_node.roles.worker import ingestion as leader
 from restate_node.testing import Cluster
 from restate_node.types.grpc_status import StatusCode
+from restate_node.types.metrics import INGESTION_BACKLOG
 from restate_node.wire.ingestion import PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
@@ -41,6 +42,7 @@ class Stream:
 
     def __init__(self, cluster: Cluster, name: str = "n1", producer: str = "p") -> None:
         machine = cluster._machines.find(name)
+        assert machine.node is not None and machine.incarnation is not None
         self.node, self.ingress = machine.node, ingress_api(machine.node)
         self.input: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.responses: list[pb.IngestionResponse] = []
@@ -92,8 +94,10 @@ async def until(condition: Callable[[], object]) -> None:
 
 async def check_once_and_in_order(cluster: Cluster, count: int) -> None:
     async with asyncio.timeout(60):
-        while [one.status for one in await cluster.invocations()].count("completed") < count:  # noqa: ASYNC110
+        statuses: list[str] = []
+        while statuses.count("completed") < count:
             await asyncio.sleep(0.5)
+            statuses = [one.status for one in await cluster.invocations()]
     assert len(await cluster.invocations()) == count
     for first, key in enumerate(KEYS):
         assert await cluster.state("List", key) == {"numbers": list(range(first, count, 4))}
@@ -155,6 +159,8 @@ async def test_a_backlog_survives_a_crash(restate: Cluster) -> None:
     stream.send(range(30, 34))
     await until(lambda: stream.committed == 33)
     assert await restate.invocations() == []
+    readings = dict(one for read in stream.node.ports.meters.readers for one in read())
+    assert readings[INGESTION_BACKLOG] == 34
     restate.kill("n1")
     await restate.start("n1")
     await check_once_and_in_order(restate, 34)
