@@ -13,9 +13,10 @@ name with the number of its process (`n1#2`), or only the host where the process
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -456,18 +457,21 @@ class History:
 
     def __init__(self) -> None:
         self.events: list[Event] = []
+        self._by_kind: defaultdict[type, list[Any]] = defaultdict(list)
 
     def add(self, event: Event) -> None:
         assert len(self.events) < EVENTS_MAX, "more events than a run can have: find the loop"
         self.events.append(event)
+        for kind in type(event).__mro__:
+            self._by_kind[kind].append(event)
 
     def of(self, kind: type[AnyEvent]) -> Iterator[AnyEvent]:
         """The events of one kind."""
-        return (event for event in self.events if isinstance(event, kind))
+        return iter(self._by_kind[kind])
 
     def last(self, kind: type[AnyEvent]) -> AnyEvent | None:
         """The newest event of a kind."""
-        return next((e for e in reversed(self.events) if isinstance(e, kind)), None)
+        return next(reversed(self._by_kind[kind]), None)
 
 
 def _text(payload: bytes) -> str:
