@@ -83,7 +83,9 @@ FAMILIES_MAX = 200
 FAMILIES_KEY = b"\xff families"
 """Above every prefix: no scan of a family meets it."""
 SLOW_SCAN_S = 0.0005
-"""A scan that takes longer may have read many deleted rows: `EmptyRanges` learns of it."""
+"""A scan that takes longer may have read many deleted rows: `EmptyRanges` learns of it, and of
+each later scan from there.
+"""
 NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
 """Of the disk, of a user, and of `ulimit -f`: each may be given more."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
@@ -254,15 +256,15 @@ class RocksStore:
         began_s = 0.0 if reverse else thread_time()
         try:
             home = self._families[family]
-            prefix = home.prefix
-            iterator = _BoundedIterator(home, prefix + home.empty.skip(start), prefix + end)
+            prefix, first = home.prefix, home.empty.skip(start)
+            iterator = _BoundedIterator(home, prefix + first, prefix + end)
             try:
                 rows = _rows(iterator, len(prefix), rows_max, bytes_max, reverse, keys_only)
             finally:
                 iterator.close()
         except Exception as error:
             raise self._error(error, "scan") from error
-        if not reverse and thread_time() - began_s > SLOW_SCAN_S:
+        if not reverse and (first != start or thread_time() - began_s > SLOW_SCAN_S):
             home.empty.add(start, rows[0][0] if rows else end)
         return rows
 
