@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from playwright.sync_api import Locator, Page, Route, expect
+from playwright.sync_api import Locator, Page, Route, ViewportSize, expect
 
 from tests.page.browser import PHONE
 from tests.page.shop import (
@@ -244,7 +244,7 @@ def test_hostile_text_stays_text_at_both_sizes(page: Page, node: NodeProcess) ->
         visit(page, node, view)
         see(page, expected)
         assert page.locator("main img").count() == 0, view
-        for size in (PHONE, {"width": 1600, "height": 900}):
+        for size in (PHONE, ViewportSize(width=1600, height=900)):
             page.set_viewport_size(size)
             assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], view
 

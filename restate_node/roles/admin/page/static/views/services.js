@@ -75,7 +75,7 @@ export function servicesView() {
   return { title: "Services", load, render };
 }
 
-/** Whoever has just registered a fix lands here, and must learn that it is not the last step. */
+/** A user who has just registered a fix lands here, and may have one more step to do. */
 function stuckNotice({ status, amount }) {
   const [filter, text] =
     status === "paused"

@@ -1,0 +1,108 @@
+"""Takes the pictures of docs/page.md, from three nodes that run the shop: `make screenshots`.
+
+With a directory as its argument, it writes every view there, at both sizes, light and dark.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import sys
+from io import BytesIO
+from itertools import product
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Literal, NamedTuple
+from urllib.parse import quote
+
+from PIL import Image
+from playwright.sync_api import Page
+
+from tests.page import shop
+from tests.page.browser import DESKTOP, PHONE, chromium
+from tests.process.node_processes import NodeProcess
+from tests.tidy.sources import ROOT
+
+SIZES = {"desktop": DESKTOP, "phone": PHONE}
+SCHEMES: tuple[Literal["light", "dark"], ...] = ("light", "dark")
+CUSTOMERS = ("anna", "ben", "cleo", "dora", "emil", "finn")
+QUERY = "select target_service_name, status, count(*)\nfrom sys_invocation\ngroup by 1, 2"
+
+
+class View(NamedTuple):
+    address: str
+    shows: str
+    """A text that appears when the view is complete."""
+    button: str | None = None
+    """To be pressed first."""
+
+
+def stage(node: NodeProcess, page: Page) -> dict[str, View]:
+    """Give the shop half a minute of customers, and a few payments that fail."""
+    shop.register(node)
+    shop.limit(node, "mail", concurrency=5, rate={"count": 600, "per": "minute"})
+    chance = random.Random(1)
+    for _ in range(200):
+        delay, customer = f"?delay={chance.randrange(30_000)}ms", chance.choice(CUSTOMERS)
+        item = {"name": chance.choice(("pear", "fig", "plum")), "amount": chance.randint(1, 5)}
+        shop.send(node, f"Cart/{customer}/add{delay}", item)
+        if chance.random() < 0.5:
+            shop.send(node, f"{chance.choice(('Greeter/greet', 'Payment/charge'))}{delay}", "Ada")
+    page.goto(f"{node.admin}/ui/#/invocations?status=unfinished")
+    page.get_by_text("No invocation matches").wait_for()
+    shop.send(node, "Cart/gus/checkout")
+    stuck = [shop.failing_checkout(node, name, "no such column: iban") for name in CUSTOMERS[:3]]
+    return {
+        "invocation": View(f"invocations/{stuck[-1]}", "attempt failed", "call Payment/charge"),
+        "cancel": View(f"invocations/{stuck[0]}", "also reaches", "Cancel…"),
+        "overview": View("", "no such column"),
+        "invocations": View("invocations", "Retrying"),
+        "services": View("services", "600 per minute"),
+        "service": View("services/Cart", "Call add"),
+        "state": View("state?service=Cart&key=anna", "Review…", "Edit"),
+        "sql": View(f"sql?query={quote(QUERY)}", "Download", "Run"),
+        "cluster": View("cluster", "Nodeset"),
+    }
+
+
+def photograph(page: Page, name: str, directory: Path | None) -> None:
+    """Without a directory, take only the pictures that the manual shows."""
+    manual = (ROOT / "docs/page.md").read_text(encoding="utf-8")
+    for size, scheme in product(SIZES, SCHEMES):
+        file = (directory or ROOT / "docs/pictures") / f"{name}-{size}-{scheme}.webp"
+        if directory or file.name in manual:
+            page.set_viewport_size(SIZES[size])
+            page.emulate_media(color_scheme=scheme)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            picture = page.screenshot(full_page=(name, size) == ("overview", "desktop"))
+            Image.open(BytesIO(picture)).save(file, lossless=True)
+
+
+def main(directory: Path | None = None) -> None:
+    with (
+        TemporaryDirectory() as data,
+        shop.cluster(Path(data), 3, partitions=12) as [node, _, last],
+        chromium() as browser,
+    ):
+        page = browser.new_page(reduced_motion="reduce", locale="en-GB", timezone_id="UTC")
+        page.set_default_timeout(2 * shop.WITHIN_S * 1000)
+
+        def take(name: str, view: View) -> None:
+            page.set_viewport_size(DESKTOP)
+            page.goto(f"{node.admin}/ui/#/{view.address}")
+            if view.button:
+                page.get_by_role("button", name=view.button).first.click()
+            page.get_by_text(view.shows).filter(visible=True).first.wait_for()
+            page.mouse.move(0, 0)
+            photograph(page, name, directory)
+
+        take("first-steps", View("", "Cluster healthy"))
+        for name, view in stage(node, page).items():
+            take(name, view)
+        last.kill()
+        take("dead-node", View("cluster", "has been silent"))
+
+
+if __name__ == "__main__":
+    logging.disable()  # The SDK would log each failure that the shop stages.
+    main(*map(Path, sys.argv[1:]))
