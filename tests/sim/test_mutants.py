@@ -94,6 +94,10 @@ TELLING = {
     "late-report-counts": ("P11", 13),
     "attach-loses-outcome": ("P12", 4),
     "pause-is-only-said": ("P13", 7),
+    "one-slot-too-many": ("F1", 22),
+    "tokens-pile-up": ("F2", 22),
+    "last-come-first-served": ("F3", 4),
+    "schedule-continues-from-now": ("T1", 14),
 }
 """The checker that reports it, and a seed at which to begin: not every run has an occasion."""
 
