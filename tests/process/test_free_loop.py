@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -71,9 +72,9 @@ async def wait(ctx: restate.Context, _: int) -> bool:
 
 @large.handler()
 async def send(ctx: restate.Context, count: int) -> bool:
-    """A journal of two entries for each call."""
+    """A journal of two entries for each call. The calls wait: together they would fill a turn."""
     for _ in range(count):
-        ctx.service_send(nothing, 0)
+        ctx.service_send(nothing, 0, send_delay=timedelta(days=1))
     return True
 
 
@@ -253,5 +254,5 @@ def check_free(node: NodeProcess, work: Callable[[], object]) -> None:
         work()
         if stalls(node) == before:
             return
-    blocked = [line for line in node.log.read_text().splitlines() if "loop was blocked" in line]
+    blocked = [line for line in node.log.read_text().splitlines() if "by=work" in line]
     pytest.fail("\n".join(["the loop was held each time:", *blocked[-10:]]))

@@ -72,7 +72,8 @@ record of its own, so that the log does not refuse it because of the entries bes
 REPORT_ENTRIES_MAX: Final = 32
 """A replica applies a report in one go, and an entry, such as a call, takes up to 0.2 ms."""
 READ_BYTES_MAX: Final = 32 * 1024
-"""Of small messages there are hundreds in so many bytes. Then the loop gets a turn."""
+PARSED_BYTES_MAX: Final = 2 * 1024
+"""In one turn of the loop: bytes of a large message, and bytes of small messages."""
 
 
 class Reported:
@@ -257,8 +258,17 @@ class Attempt:
                 if isinstance(part, Piece):
                     await self._reporter.write_piece(part)
                     self._last_activity = self._loop.time()
-                elif (result := await self._act(session.receive(part))) is not None:
+                elif (result := await self._parse(session, part)) is not None:
                     return result
+        return None
+
+    async def _parse(self, session: Session, data: bytes) -> AttemptResult | None:
+        for start in range(0, len(data), PARSED_BYTES_MAX):
+            events = session.receive(data[start : start + PARSED_BYTES_MAX])
+            if (result := await self._act(events)) is not None:
+                return result
+            if events and start + PARSED_BYTES_MAX < len(data):
+                await asyncio.sleep(0)
         return None
 
     async def _act(self, events: list[said.SessionEvent]) -> AttemptResult | None:
