@@ -267,7 +267,7 @@ class ClusterCtrl:
 
 @contextmanager
 def _log_errors(unknown: GrpcError) -> Generator[None]:
-    """Errors of the log as statuses."""
+    """Convert errors of the log to gRPC statuses."""
     try:
         yield
     except UnknownLog:

@@ -186,7 +186,7 @@ class ClusterStateCollector:
         self._publish(member.id, entry)
 
     def _last_seen(self, node: PlainNodeId) -> int | None:
-        """The latest of its gossip and its answers."""
+        """The time of the node's latest gossip or answer."""
         gossiped = self._liveness.last_seen_ms(node)
         match self.state.value.nodes.get(node):
             case AliveNode(heartbeat_at_ms=answered):

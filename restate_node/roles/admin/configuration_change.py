@@ -64,7 +64,7 @@ async def change_configuration(
     *,
     force: bool = False,
 ) -> None:
-    """Write what differs. Raises GrpcError; safe to repeat. `force`: also what cannot be met yet.
+    """Write the changes; with `force` even infeasible ones. Raises GrpcError; safe to repeat.
 
     Cancellation-safe in each object: it has the old value or the new one.
     """

@@ -203,7 +203,7 @@ class Controller:
 
     @property
     def instructions_sent(self) -> int:
-        """Messages to workers so far."""
+        """The number of messages sent to workers so far."""
         return self._instructions.sent_count
 
     # ------------------------------------------------------------ turn

@@ -75,7 +75,7 @@ class DeploymentAddress:
 async def discover(
     transport: ServiceTransport, address: DeploymentAddress, cluster_name: str | None = None
 ) -> Deployment:
-    """What is there, without id and time. Raises DiscoveryFailed.
+    """Return the deployment at the address, without id and time. Raises DiscoveryFailed.
 
     `cluster_name` is for transports that do not send the name of the cluster by themselves.
     """

@@ -66,7 +66,7 @@ class Registration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeploymentChange:
-    """How a deployment is to be reached from now on; None leaves it."""
+    """New connection settings of a deployment. None keeps the current value."""
 
     uri: str | None = None
     """An ARN, too: then `assume_role_arn` holds as well, given or not."""
@@ -108,7 +108,7 @@ class SchemaRegistry:
         """Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError."""
         uri = wanted.address.uri
         if not wanted.force and deployment_at(self.schema, uri) is not None:
-            # Known ones stay as they are, even while they do not answer.
+            # A registered deployment stays unchanged, even while it does not answer.
             stored = await self._edit(lambda schema: schema)
             known = deployment_at(stored, uri)
             if known is not None:
@@ -191,7 +191,7 @@ class SchemaRegistry:
         return outcome
 
     async def _edit(self, decide: Callable[[Schema], Schema | RegistrationRefusal]) -> Schema:
-        """What is stored afterwards."""
+        """Apply the decision, and return the stored registry."""
 
         def edit(blob: bytes | None) -> bytes | None:
             schema = Schema(Version(0)) if blob is None else decode_schema(blob)
@@ -208,7 +208,7 @@ class SchemaRegistry:
 
 
 def _encoded(schema: Schema) -> bytes:
-    """For the metadata store, which takes no more; raises RegistryRefused."""
+    """Encode the registry. Raises RegistryRefused if it is too large for the metadata store."""
     blob = encode_schema(schema)
     if len(blob) > VALUE_BYTES_MAX:
         text = (

@@ -34,8 +34,8 @@ class SnapshotRequests:
         self._fabric = fabric
 
     async def create(self, partition: PartitionId, at_least: Lsn | None) -> SnapshotCreated:
-        """A snapshot, or a stored one that is as new; raises GrpcError. When cancelled, the leader
-        goes on.
+        """Take a snapshot, or return a stored one that is as new. Raises GrpcError. If the call is
+        cancelled, the leader continues.
         """
         leader = leader_of(await self._collector.settled(), partition)
         if leader is None:

@@ -85,7 +85,7 @@ class Put(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """Of the value."""
+        """The size of the value."""
         return len(self.head) + len(self.body)
 
 

@@ -1,4 +1,4 @@
-"""Gives back the disk that trimmed records took.
+"""Frees the disk space of trimmed records.
 
     trim ─▶ range deleted ─▶ a row of some bytes: nothing is free yet
                  └─ `PAUSE_S` later ─▶ memory to files, so that the write-ahead log goes
@@ -67,8 +67,8 @@ class Reclaim:
             self._noted.clear()
             ranges, self._ranges = self._ranges, {}
             try:
-                # The write-ahead log holds the records too, until every family that it knows of is
-                # in files; the one beside the records is small and would stay in memory for long.
+                # The write-ahead log also holds the records, until all column families are flushed.
+                # The other family is small, and would stay in memory for a long time.
                 await store.flush()
                 for one in ranges.values():
                     await store.compact_range(one.family, one.start, one.end)

@@ -67,7 +67,7 @@ async def prepare(
             "the disk has lost records that this log server had stored durably: it must not answer "
             "for them any more"
         )
-        # Written down, because this opening is the last one that can tell.
+        # Record the loss now, because a later opening of the store cannot detect it.
         await store.forget_marker()
         marker = None
     state = member.storage_state

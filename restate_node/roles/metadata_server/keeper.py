@@ -221,7 +221,7 @@ class MembershipKeeper:
         return [] if hint.address is None else [hint.address]
 
     def _servers(self, me: PlainNodeId) -> list[Target]:
-        """The leader that is known, members, then all others with the role."""
+        """The servers to ask: the known leader, the members, then all others with the role."""
         nodes = self._server.cache.nodes.value.with_role(Role.METADATA_SERVER)
         members = [
             node.id for node in nodes if node.metadata_server_state is MetadataServerState.MEMBER

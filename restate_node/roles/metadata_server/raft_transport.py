@@ -132,7 +132,7 @@ class RaftTransport:
         return RaftRoute(self._me, self._storage, storage, self._address, group)
 
     def _storage_of(self, node: PlainNodeId) -> int | None:
-        """The newest that is known; ids of storages are the times of their creation."""
+        """The node's newest known storage. The id of a storage is the time of its creation."""
         known = (self._members().created_at_millis.get(node), self._storages.get(node))
         return max((storage for storage in known if storage is not None), default=None)
 
@@ -190,7 +190,7 @@ class RaftTransport:
             self._deliver(message)
 
     def _assemble(self, fragment: RaftFragment) -> bytearray | None:
-        """All of the message with its last part; raises RpcFailure if a part is missing."""
+        """Return the message once its last part arrives. Raises RpcFailure if one is missing."""
         sender = fragment.route.sender
         if fragment.part == 0:
             self._assemblies[sender] = _Assembly(fragment.stream, bytearray())

@@ -27,7 +27,7 @@ from restate_node.types.raft import Members
 
 
 def registered_state(node: Node, members: Members) -> MetadataServerState:
-    """What the nodes configuration should say of that node."""
+    """The state that the nodes configuration should have for that node."""
     if node.id in members:
         return MetadataServerState.MEMBER
     if node.metadata_server_state is MetadataServerState.MEMBER:
@@ -98,7 +98,7 @@ def objection_to_join(
 
 
 def left_behind_text(name: str) -> str:
-    """What to do with a storage of a group that was given up."""
+    """The operator's instructions for a storage whose group a recovery has replaced."""
     return (
         f"{name} holds metadata of a group that was continued without it by `restatectl "
         "metadata-server recover`: it is not used any more. To make it a member again, stop the "

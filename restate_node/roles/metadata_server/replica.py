@@ -312,7 +312,7 @@ class Replica:
                 if self._fatal is not None:
                     raise self._fatal
                 if loop.time() >= next_tick:
-                    # Missed ticks are not made up for: what arrived meanwhile counts first.
+                    # Skip missed ticks, so that messages that arrived meanwhile are handled first.
                     next_tick = loop.time() + tick_s
                     if not self.is_retired:
                         self._core.tick()

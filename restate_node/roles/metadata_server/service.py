@@ -414,7 +414,7 @@ class MetadataServer:
         return self.replica.members.recovered_at_millis < recovered_at_millis
 
     async def give_up(self) -> None:
-        """Stop serving until the next start: the group goes on without this storage."""
+        """Stop serving until the next start: the group continues without this storage."""
         if self.replica is not None:
             self._gave_up = True
             logger.error(left_behind_text("This node"))

@@ -40,7 +40,7 @@ logger = structlog.get_logger(__name__)
 
 
 class Bootstrap:
-    """Of one processor, over all its lives."""
+    """Prepares the store of one processor, across all its restarts."""
 
     def __init__(self, partition: Partition, context: WorkerContext) -> None:
         self._partition = partition
@@ -54,8 +54,8 @@ class Bootstrap:
         return NoRepository() if self._context.snapshots is None else gap
 
     async def run(self) -> None:
-        """Have a store that can go on, or none. Raises CannotProceed, StoreError. When cancelled,
-        the store is the old one, the new one, or gone.
+        """Leave either a usable store or none. Raises CannotProceed, StoreError. After
+        cancellation, the store is the old one, the new one, or gone.
         """
         repository = self._context.snapshots
         if self._target is not None:
@@ -66,7 +66,7 @@ class Bootstrap:
             await self._begin(repository)
 
     def opened(self, store: PartitionStore) -> None:
-        """The gap is behind us when the store has reached its end."""
+        """Forget the trim gap if the store has reached the end of it."""
         if self._target is not None and store.applied >= self._target:
             self._target = None
 

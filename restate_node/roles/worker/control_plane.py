@@ -1,4 +1,4 @@
-"""What a worker tells operators about the snapshot repository: a part of
+"""Answers operators' requests about the snapshot repository: a part of
 `restate_node.operator.OperatorSvc`.
 
 Any worker can answer for any partition: the repository is the same for all, and the bytes that are

@@ -1,4 +1,4 @@
-"""Why a processor cannot go on. It retries after growing pauses, and the node runs on."""
+"""Errors that stop a processor. It retries after growing pauses, and the node keeps running."""
 
 from __future__ import annotations
 

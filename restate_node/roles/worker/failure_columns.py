@@ -1,4 +1,4 @@
-"""Why an attempt failed, as columns: of the run under way, or as it was when it was paused."""
+"""SQL columns for the last failed attempt of a running or paused invocation."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from restate_node.types.failure_texts import failure_text
 
 
 def columns_of(failure: AttemptFailure) -> Mapping[str, Any]:
-    """Of a failure that is in memory."""
+    """The columns for a failure that is in memory."""
     return columns_of_description(describe_failure(failure))
 
 
 def columns_of_description(failure: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Of one that was written into an event."""
+    """The columns for a failure that is stored in a journal event."""
     text = failure_text(failure["error_code"], failure["error_message"])
     lines = (text, failure.get("error_stacktrace"))
     return {

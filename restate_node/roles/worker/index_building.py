@@ -1,4 +1,4 @@
-"""Completes the index of a partition's store, if a release wrote there that does not know it."""
+"""Completes the index of a partition's store, after a release without the index wrote to it."""
 
 from __future__ import annotations
 

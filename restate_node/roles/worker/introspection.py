@@ -89,7 +89,7 @@ SCAN_BYTES_MAX: Final = 256 * 1024
 
 @dataclass(frozen=True, slots=True)
 class _Kind:
-    """How the rows of one SQL table lie in the store: behind an invocation's id or an owner."""
+    """How the rows of one SQL table are stored: under an invocation id or under an owner."""
 
     table: SqlTable
     prefix: bytes
@@ -164,7 +164,7 @@ async def _written(cell: LargeText | LargeCell) -> object:
 
 
 def _values(view: View, kind: _Kind, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
-    """Of a stored row, or of the invocation to which it refers."""
+    """The values of a stored row, or of the invocation to which it refers."""
     if not key.startswith(SCOPED_KEY):
         return kind.values(view, key, raw, wanted)
     key = INVOCATION + key[-RAW_ID_BYTES:]
@@ -176,7 +176,7 @@ def _values(view: View, kind: _Kind, key: bytes, raw: bytes, wanted: Wanted) -> 
 def _candidates(
     view: View, kind: _Kind, request: ReadRows, wanted: Wanted
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The stored rows that the request may mean, behind those of earlier pages."""
+    """The stored rows that may match the request, after those of earlier pages."""
     keys_only = bool(kind.in_key) and wanted <= kind.in_key
     for prefix in _prefixes(kind, request):
         start, end = max(prefix, request.after + b"\x00"), successor(prefix)
@@ -198,7 +198,7 @@ def _scanned(
 
 
 def _columns(table: SqlTable, request: ReadRows) -> Wanted:
-    """What the reader looks at, and what tells whether it wants the row."""
+    """The columns that the query reads, and those that its filters need."""
     if request.columns is None:
         return frozenset(table.names)
     located = {
@@ -213,7 +213,7 @@ def _columns(table: SqlTable, request: ReadRows) -> Wanted:
 
 
 def _prefixes(kind: _Kind, request: ReadRows) -> list[bytes]:
-    """Where the wanted rows lie, in the order of their keys."""
+    """The key prefixes of the requested rows, in order."""
     service, key, scope = request.service, request.key, request.scope
     if kind.by_invocation and request.invocation is not None:
         return [kind.prefix + request.invocation]
@@ -296,8 +296,8 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
 
 
 def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
-    """The id that a call made is in the notification behind it. What kind of handler it called is
-    not in the journal: the schema says what it is today.
+    """Find the callee. Its id is in the notification after the call. The journal lacks the kind of
+    its handler, so that comes from the current schema.
     """
     call = call_of(entry)
     if call is None:

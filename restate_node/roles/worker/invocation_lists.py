@@ -3,7 +3,7 @@
     ReadRows(NEWEST_FIRST) ─▶ the ends of the groups, merged ─▶ records ─▶ rows
              COUNTED       ─▶ the groups ─▶ a row for each, and how many there are like it
 
-The index knows what is stored. Of those that are invoked, the leader's invoker knows which run.
+The index has the stored stages. Only the leader's invoker knows which invocations are running.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ _STATUSES: Final = {
 def read_listed(
     view: View, table: SqlTable, request: ReadRows, wanted: Wanted, is_late: Callable[[], bool]
 ) -> Rows | None:
-    """A page as it is asked for; None if it can only be read by key."""
+    """Read a page in the requested way; None if it can only be read by key."""
     if not view.index.is_complete or request.invocation is not None or request.key is not None:
         return None
     known = view.index.groups
@@ -95,7 +95,7 @@ def read_listed(
 
 
 def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> bool:
-    """Whether members of this group may be wanted."""
+    """Whether members of this group may match the request."""
     if request.service is not None and traits.service != request.service:
         return False
     if request.services is not None and traits.service not in request.services:
@@ -124,14 +124,14 @@ def _statuses(table: SqlTable, stage: Stage) -> frozenset[str]:
 
 
 def _expected(group: Group, request: ReadRows) -> float:
-    """How many members may be wanted, if they were created at a steady rate."""
+    """Estimate how many members match, assuming that they were created at a steady rate."""
     created, end_ms = _created(group, request), group.newest_ms + 1
     wanted_ms = min(created.before_ms, end_ms) - max(created.from_ms, group.oldest_ms)
     return group.size * wanted_ms / (end_ms - group.oldest_ms)
 
 
 def _created(group: Group, request: ReadRows) -> Period:
-    """When those members of a group were created that may be wanted."""
+    """The period in which the matching members of a group may have been created."""
     from_ms = request.created_from_ms
     if request.ended_from_ms is not None:
         from_ms = max(from_ms, request.ended_from_ms - group.longest_ms)
@@ -195,7 +195,7 @@ def _one_of_each_key(
     wanted: Wanted,
     is_late: Callable[[], bool],
 ) -> Rows:
-    """Group by group: `after` is the place in the first that is not finished."""
+    """Read group by group. `after` is the position in the first unfinished group."""
     values = invocation_values if table is SYS_INVOCATION else status_values
     rows: list[list[Any]] = []
     place = _member(request.after) or Member(0, RawInvocationId(b""))
@@ -250,7 +250,7 @@ def _counted(
 def _counted_runs(
     view: View, traits: Traits, group: Group, runs: dict[str, list[Member]], wanted: Wanted
 ) -> Iterator[tuple[dict[str, Any], int]]:
-    """Of a group that is invoked: the invoker knows the statuses of some, the others are ready."""
+    """Count an invoked group by status. Members that the invoker has not begun are ready."""
     for status, running in runs.items():
         yield _values(traits, status, min(running), wanted), len(running)
     known = {member for running in runs.values() for member in running}
@@ -284,7 +284,7 @@ _COUNTING: Final = {
 
 
 def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, list[Member]]]:
-    """What the invoker has begun, by group and status."""
+    """The runs that the invoker has begun, by group and status."""
     found: dict[Traits, dict[str, list[Member]]] = {}
     runs = {run.invocation: run for run in view.invoker.begun()}
     for traits, group in groups.items():
@@ -297,7 +297,7 @@ def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, lis
 
 
 def _status(table: SqlTable, stage: Stage) -> str:
-    """Of an invocation with which the invoker is not busy."""
+    """The status of an invocation that the invoker is not running."""
     statuses = _statuses(table, stage)
     return "ready" if "ready" in statuses else min(statuses)
 

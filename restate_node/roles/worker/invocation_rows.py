@@ -247,7 +247,7 @@ _LIVE: Final = _ATTEMPTS | {"status"}
 
 
 def status_of(record: InvocationRecord, run: InvocationRun | None) -> str:
-    """As sys_invocation names it."""
+    """The status as sys_invocation shows it."""
     match record.stage:
         case Stage.INBOXED:
             return "pending"
@@ -258,14 +258,14 @@ def status_of(record: InvocationRecord, run: InvocationRun | None) -> str:
 
 
 def status_of_run(run: InvocationRun) -> str:
-    """Of the invocation, while it is invoked."""
+    """The status of an invocation in the stage invoked."""
     if run.attempt is None and run.next_retry_ms is not None:
         return "backing-off"
     return "running" if run.last_start_ms is not None else "ready"
 
 
 def _backoff(view: View, invocation: RawInvocationId, record: InvocationRecord) -> dict[str, Any]:
-    """Of an invocation that freed its slots after a failure; the invoker has forgotten that."""
+    """Columns of an invocation that freed its slots after a failure, and so left the invoker."""
     ticket = read_ticket(view.store, invocation)
     if ticket is None or ticket.backoff is None:
         return {}
@@ -286,7 +286,7 @@ def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:
     if attempt is not None and attempt.server is not None:
         values["last_attempt_server"] = attempt.server
     if attempt is not None and attempt.awaiting is not None:
-        # An SDK may tell late what it waited for, when that has come already.
+        # An SDK may report that it waits for a notification that has already arrived.
         known = arrivals(view.store, view.services.journal, run.invocation, attempt.told)
         if not is_runnable(attempt.awaiting, known):
             values["last_awaiting_on_future_json"] = _future_json(attempt.awaiting)

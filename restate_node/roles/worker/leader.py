@@ -49,7 +49,7 @@ CLAIM_PAUSE_S: Final = 0.2
 
 
 class LeaderDuty:
-    """One life of a processor, as far as leading is concerned."""
+    """Campaigns and leads during one life of a processor."""
 
     def __init__(
         self,
@@ -103,7 +103,7 @@ class LeaderDuty:
 
     @property
     def work(self) -> LeaderWork:
-        """What a leader does; raises RpcFailure while this node does not lead."""
+        """The leader's work. Raises RpcFailure while this node does not lead."""
         if self._work is None or not self.leadership.is_leader:
             raise RpcFailure(RpcCode.NOT_READY, self._who_leads())
         return self._work

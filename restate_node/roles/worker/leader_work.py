@@ -151,7 +151,7 @@ class LeaderWork:
             task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """A part that fails leaves work undone: the term ends, and the next one begins anew."""
+        """End the term if one of its tasks failed, so that the next term does the work."""
         if not task.cancelled() and task.exception() is not None:
             self._term.over.set()
 
@@ -233,7 +233,7 @@ class LeaderWork:
     # ------------------------------------------------------------ requests
 
     def submit(self, request: SubmitInvocation, reply: Reply) -> None:
-        """Answers by `reply`; raises RpcFailure."""
+        """Submit an invocation, and answer through `reply`. Raises RpcFailure."""
         call = request.invocation
         record = read_invocation(self._store, call.id)
         if record is not None and record.stands_for(call.random_seed):
@@ -252,20 +252,20 @@ class LeaderWork:
         self._take(key, wal.Invoke(call), committed)
 
     def keep_piece(self, request: SubmitPiece, reply: Reply) -> None:
-        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        """Write a piece of a large value; reply when it is in the log. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         self._write(key, wal.KeepPiece(request.piece), reply)
 
     def read_piece(self, request: ReadPiece) -> PieceRead:
-        """Raises RpcFailure."""
+        """Read a piece of a large value. Raises RpcFailure."""
         try:
             return PieceRead(read_piece(self._store, request.reference, request.number))
         except ValueDeleted as error:
             raise RpcFailure(RpcCode.FORBIDDEN, str(error)) from None
 
     def ingest(self, request: IngestBatch, reply: Reply) -> None:
-        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        """Write a producer's batch; reply when it is in the log. Raises RpcFailure."""
         key = self._partition.key_range.start
         self._admit(key)
         command = self._backlogs.admit(request)
@@ -317,19 +317,19 @@ class LeaderWork:
             reply(Attached(AttachStatus.NOT_READY, has_begun=has_begun))
 
     def notify(self, request: NotifyInvocation, reply: Reply) -> None:
-        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        """Write a signal; reply when it is in the log. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         self._write(key, wal.Notify(request.invocation, request.signal), reply)
 
     def pause_queue(self, request: PauseQueue, reply: Reply) -> None:
-        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        """Pause or resume a queue; reply when that is in the log. Raises RpcFailure."""
         key = partition_key_of_id(RawInvocationId(request.queue))
         self._admit(key)
         self._write(key, wal.PauseQueue(request.queue, request.is_paused), reply)
 
     def notify_in_pieces(self, request: NotifyInPieces, reply: Reply) -> None:
-        """Answers by `reply`, when it was applied; raises RpcFailure."""
+        """Write a signal with a large value; reply when it is applied. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         ticket, committed = self._ticket(reply)
@@ -337,7 +337,7 @@ class LeaderWork:
         self._take(key, wal.NotifyInPieces(notify, request.pieces, ticket), committed)
 
     def patch_state(self, request: PatchState, reply: Reply) -> None:
-        """Answers by `reply`, when it is in the log; raises RpcFailure."""
+        """Write a state patch; reply when it is in the log. Raises RpcFailure."""
         key = partition_key_of_key(request.key, request.scope)
         self._admit(key)
         if self._patches_waiting >= self._context.options.internal_queue_length:
@@ -370,7 +370,7 @@ class LeaderWork:
         return wal.PatchState(*told)
 
     def control(self, request: ControlInvocation, reply: Reply) -> None:
-        """Answers by `reply`, when it was applied; raises RpcFailure."""
+        """Write an operation on an invocation; reply when it is applied. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         ticket, committed = self._ticket(reply)
@@ -413,7 +413,7 @@ class LeaderWork:
             self._submissions.wait(call.id, reply, is_new, self._loop.time())
 
     def _ticket(self, reply: Reply) -> tuple[bytes, OnCommitted]:
-        """For a command that is answered when it was applied."""
+        """Create the ticket for a command whose reply waits until it is applied."""
         ticket = self._context.rng.randbytes(TICKET_BYTES)
         self._submissions.operate(ticket, reply)
 

@@ -1,4 +1,4 @@
-"""What a partition processor asks of the log; `bifrost.log.Bifrost` is it.
+"""The log interface that a partition processor needs. `bifrost.log.Bifrost` implements it.
 
 Processors know nothing of segments and loglets: a log has a tail, takes batches, and is read from
 an LSN on. The interface is small, so that tests can implement a log.
@@ -24,7 +24,7 @@ class FoundTail(Protocol):
 
 
 class LogReader(Protocol):
-    """One reader's place."""
+    """Reads a log from a position."""
 
     @property
     def tail(self) -> Lsn:
@@ -37,7 +37,7 @@ class LogReader(Protocol):
 
 
 class LogAppender(Protocol):
-    """Keeps the order of what it is given; may write it twice."""
+    """Appends batches in order. It may write a batch twice."""
 
     @property
     def is_full(self) -> bool: ...
@@ -45,7 +45,7 @@ class LogAppender(Protocol):
     def submit(
         self, batch: RecordBatch, on_committed: Callable[[Lsn | AppendFailed], None]
     ) -> None:
-        """The callback comes once, later."""
+        """Queue a batch. `on_committed` is called once, later."""
         ...
 
     async def append(self, batch: RecordBatch) -> Lsn:
@@ -53,7 +53,7 @@ class LogAppender(Protocol):
         ...
 
     async def run(self) -> None:
-        """A task of its owner; what is pending at its end fails."""
+        """The owner runs this as a task. Appends that are pending when it ends fail."""
         ...
 
 

@@ -64,7 +64,7 @@ Durable = Mapping[PlainNodeId, Mapping[PartitionId, Lsn | None]]
 
 
 class LogTrimmer:
-    """Of one worker."""
+    """Trims the logs for one worker."""
 
     def __init__(
         self, context: WorkerContext, neighbours: Neighbours, led: Callable[[], Led]
@@ -76,7 +76,7 @@ class LogTrimmer:
         self._has_warned = False
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Trim logs until cancelled."""
         while True:
             for _ in range(ROUNDS_PER_TRIM):
                 await asyncio.sleep(PROPOSE_INTERVAL_S)
@@ -136,7 +136,7 @@ class LogTrimmer:
         try:
             await self._context.log.trim(log, point)
         except LogError as error:
-            # The next durable point brings another chance.
+            # The next durable point retries the trim.
             logger.warning("log not trimmed", log=log, trim_point=point, reason=str(error))
         else:
             logger.info("log trimmed", log=log, trim_point=point)

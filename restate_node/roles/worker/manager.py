@@ -143,7 +143,7 @@ class PartitionManager:
     # ------------------------------------------------------------ for others on this node
 
     def statuses(self) -> list[ProcessorStatus]:
-        """Of all processors, by partition."""
+        """The statuses of all processors, ordered by partition."""
         ordered = sorted(self._running.items(), key=lambda item: item[0])
         return [running.processor.status() for _, running in ordered]
 
@@ -156,7 +156,7 @@ class PartitionManager:
         return {number: running.processor for number, running in self._running.items()}
 
     def _led(self) -> list[tuple[LedPartition, tuple[PlainNodeId, ...]]]:
-        """What this node leads, each with its replicas."""
+        """The partitions that this node leads, each with its replicas."""
         found = ((number, running.processor.led()) for number, running in self._running.items())
         return [
             (led, tuple(self._orders[number].metadata.replicas))
@@ -247,7 +247,7 @@ class PartitionManager:
         return page
 
     def _processor(self, number: PartitionId) -> PartitionProcessor:
-        """Raises RpcFailure."""
+        """The processor of a partition. Raises RpcFailure."""
         running = self._running.get(number)
         if running is None:
             text = f"partition {number} does not run on this node"
@@ -265,7 +265,7 @@ class PartitionManager:
             await self._table.changed(revision)
 
     def _reconcile(self, number: PartitionId) -> None:
-        """Make what runs match the order, as far as that is possible now."""
+        """Start or stop the processor to match its order, as far as that is possible now."""
         order = self._orders.get(number)
         if order is None:
             return

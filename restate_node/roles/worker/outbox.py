@@ -41,7 +41,7 @@ ROOM_PAUSE_S: Final = 0.005
 
 
 class Outbox:
-    """One term's delivery."""
+    """Delivers messages during one term."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Outbox:
         self._look.set()
 
     async def run(self) -> None:
-        """Until cancelled, or a log refuses for good; the rest is in the outbox."""
+        """Deliver until cancelled or a log fails permanently. The rest stays in the outbox."""
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
@@ -102,7 +102,7 @@ class Outbox:
     async def _send_pieces(
         self, appender: LogAppender, number: int, message: OutboxMessage, value: LargeValue
     ) -> None:
-        """One at a time, so that only one is in memory. Raises AppendFailed."""
+        """Send pieces one at a time, so that only one is in memory. Raises AppendFailed."""
         sender = PartitionProducer(self._partition.id, number)
         for index, content in enumerate(pieces_of(self._store, value)):
             command = KeepPiece(Piece(value.reference, index, content), sender)
@@ -116,7 +116,7 @@ class Outbox:
         return Envelope(producer, message.partition_key, message.command, message.at_ms)
 
     async def _appender(self, group: asyncio.TaskGroup, partition_key: int) -> LogAppender:
-        """To the log of the partition of that key; it exists, or is made now."""
+        """The appender to the log of that key's partition, created on first use."""
         table = await self._table.until(lambda table: table.partition_of(partition_key) is not None)
         target = table.partition_of(partition_key)
         assert target is not None, "waited for"
@@ -137,7 +137,7 @@ class Outbox:
         return appender
 
     def _committed(self, number: int, result: Lsn | AppendFailed) -> None:
-        """A message that failed for good ends the term: the next leader sends it again."""
+        """End the term if a message failed permanently. The next leader sends it again."""
         if isinstance(result, AppendFailed):
             self._term.over.set()
             return

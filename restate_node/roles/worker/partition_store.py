@@ -69,14 +69,14 @@ class Summaries:
     def scan_some(
         self, start: bytes, end: bytes, *, rows_max: int, bytes_max: int, keys_only: bool
     ) -> list[tuple[bytes, bytes]]:
-        """For readers who cannot take many bytes at once, or need only keys."""
+        """Scan with a limit on bytes, or for keys only."""
         rows = self._store.scan(
             FAMILY, start, end, rows_max=rows_max, bytes_max=bytes_max, keys_only=keys_only
         )
         return [(key, without_result(key, row)) for key, row in rows]
 
     def scan_back(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
-        """For the index, whose rows are empty."""
+        """Scan backwards. Meant for the index, whose rows have no values."""
         return self._store.scan(FAMILY, start, end, rows_max=rows_max, reverse=True)
 
 
@@ -188,7 +188,7 @@ class PartitionStore:
         return changes
 
     def build_index(self, rows_max: int) -> None:
-        """Index so many more invocations. Raises StoreError, as `commit` does."""
+        """Index up to `rows_max` more invocations. Raises StoreError, as `commit` does."""
         if self.index.is_built:
             self.index.read_invoked(self.summaries)
             return
@@ -221,12 +221,12 @@ class PartitionStore:
         return applied
 
     async def close(self) -> None:
-        """Release the files. What was not flushed comes again from the log."""
+        """Release the files. Unflushed changes are replayed from the log later."""
         await self._store.close()
 
 
 def _heads(invocations: Iterable[Mutation], beside: Mapping[bytes, bytes | None]) -> list[Mutation]:
-    """The same without large results, which the index would decode."""
+    """The mutations without large results, which the index would otherwise decode."""
     heads = [(key, beside.get(key, row)) for key, row in invocations]
     return [Mutation(key, row and without_result(key, row)) for key, row in heads]
 

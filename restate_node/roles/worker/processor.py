@@ -69,7 +69,7 @@ DETAILED_MODES: Final = {
 
 
 class ProcessorLife:
-    """One opened store and what works on it."""
+    """One opened store and the tasks that use it."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class ProcessorLife:
             self.snapshots = PartitionSnapshots(partition, store, context, repository)
 
     async def run(self) -> None:
-        """Until cancelled or the first failure; raises what failed, in an ExceptionGroup."""
+        """Run until cancelled or a task fails. Raises the failures in an ExceptionGroup."""
         try:
             async with task_group() as group:
                 group.create_task(self.replay.run())
@@ -152,7 +152,7 @@ class PartitionProcessor:
 
     @property
     def work(self) -> LeaderWork:
-        """What it does as a leader; raises RpcFailure while it leads nothing."""
+        """The leader's work. Raises RpcFailure while this processor does not lead."""
         if self._life is None:
             text = f"partition {self._partition.id} does not run here now"
             raise RpcFailure(RpcCode.NOT_READY, text)
@@ -174,7 +174,7 @@ class PartitionProcessor:
         )
 
     async def create_snapshot(self, request: CreateSnapshot) -> SnapshotCreated:
-        """Raises RpcFailure."""
+        """Take a snapshot on request. Raises RpcFailure."""
         life, number = self._life, self._partition.id
         if life is None or not life.duty.leadership.is_leader:
             raise RpcFailure(RpcCode.NOT_READY, f"partition {number} is not led by this node now")
@@ -190,7 +190,7 @@ class PartitionProcessor:
         )
 
     async def run(self) -> None:
-        """Until cancelled, or until it has asked the node to stop."""
+        """Run until cancelled, or until the processor has asked the node to stop."""
         loop, counts = asyncio.get_running_loop(), self._context.services.meters.counts
         while True:
             counts[metrics.PROCESSOR_STARTS, self._partition.id] += 1
@@ -264,7 +264,7 @@ class PartitionProcessor:
     # ------------------------------------------------------------ status
 
     def status(self) -> ProcessorStatus:
-        """As the control plane shows it; without positions between two lives."""
+        """The status for the control plane. It has no positions between two lives."""
         life = self._life
         state = RunState.FOLLOWER if life is None else life.duty.leadership.state
         observed = None if life is None else life.duty.leadership.observed

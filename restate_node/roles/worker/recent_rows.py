@@ -5,8 +5,8 @@ writers, and the few rows of the state machine itself.
 
 A read of RocksDB costs as much as the rest of such a step, and much more if a large row lies in the
 same block. Only rows that are read one by one are kept, only small ones, and the oldest go first,
-but those of the state machine stay. What is not here may be in the store. That there is no row is
-also known: a new invocation is looked up twice.
+but those of the state machine stay. After a miss, the row may be in the store. Absence is cached,
+too, because a new invocation is looked up twice.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ABSENT: Final = b""
 
 
 class RecentRows:
-    """Of one store; told of all that is written to it."""
+    """The cache of one store, which reports every write to it."""
 
     __slots__ = ("_machine", "_rows")
 
@@ -35,12 +35,12 @@ class RecentRows:
         self._rows: dict[bytes, bytes] = {}
 
     def get(self, key: bytes) -> bytes | None:
-        """The row as it is, or ABSENT; None when it is not known here."""
+        """The current row, or ABSENT; None if the key is not cached."""
         row = self._rows.get(key)
         return self._machine.get(key) if row is None else row
 
     def note(self, mutations: Iterable[Mutation]) -> None:
-        """These were written, or the store was found to have them so."""
+        """Cache rows that were written to the store or read from it."""
         rows = self._rows
         for key, value in mutations:
             if not key.startswith(KINDS):

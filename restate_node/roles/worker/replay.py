@@ -77,7 +77,7 @@ class Replay:
 
     @property
     def status(self) -> ReplayStatus:
-        """How far it got."""
+        """The progress of the replay."""
         target = self.target_tail.value
         if target is None:
             return ReplayStatus.STARTING
@@ -86,19 +86,19 @@ class Replay:
 
     @property
     def known_tail(self) -> Lsn | None:
-        """The highest tail that is known; None as long as the target is not."""
+        """The highest known tail; None until the target is found."""
         target = self.target_tail.value
         return None if target is None else max(target, self._reader.tail)
 
     # ------------------------------------------------------------ applying
 
     async def run(self) -> None:
-        """Until cancelled, between two transactions; raises CannotProceed, StoreError."""
+        """Apply records until cancelled between transactions. Raises CannotProceed, StoreError."""
         while True:
             await self._apply(await self._reader.next(READ_BYTES_MAX))
 
     async def _apply(self, deliveries: Sequence[Delivery]) -> None:
-        """No other frame knows the records: large ones would stay until the log has more."""
+        """Only this call refers to the records, so large ones are freed before the next read."""
         for delivery in deliveries:
             match delivery:
                 case Gap(_, last):
@@ -117,7 +117,7 @@ class Replay:
                 transaction = self._store.begin()
                 count, effects = self._apply_some(part[applied:], transaction)
                 await self._commit(transaction)
-                self._on_effects(effects)  # also none: the leader waits for its fired timers
+                self._on_effects(effects)  # even if empty: the leader waits for its fired timers
                 await asyncio.sleep(0)
                 applied += count
 
@@ -136,7 +136,7 @@ class Replay:
             yield part
 
     def _apply_some(self, part: Slice, transaction: Transaction) -> tuple[int, list[Effect]]:
-        """Apply records while there is time, at least one; how many, and their effects."""
+        """Apply records while there is time, at least one. Returns their count and effects."""
         effects: list[Effect] = []
         clock, first = self._context.clock, self._store.applied + 1
         now_s, summaries = clock.monotonic(), self._context.services.meters.summaries
@@ -186,7 +186,7 @@ class Replay:
             self.target_tail.set(found.tail.lsn)
 
     async def keep_flushed(self) -> None:
-        """Until cancelled; raises StoreError."""
+        """Flush the store repeatedly, until cancelled. Raises StoreError."""
         while True:
             try:
                 async with asyncio.timeout(FLUSH_INTERVAL_S):

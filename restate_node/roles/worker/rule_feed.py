@@ -72,7 +72,7 @@ class RuleFeed:
         """The version that the partition applies. The leader sets it from `RulesApplied`."""
 
     async def run(self) -> None:
-        """Until cancelled. Cancellation-safe: the rows tell the next leader what is left."""
+        """Copy until cancelled. Cancellation-safe: the next leader continues from the rows."""
         while True:
             await self._rules.last_read.until(lambda book: book.version != self.applied.value)
             # This node may be the one that is behind.

@@ -43,7 +43,7 @@ CHANGES_MAX: Final = 1024
 
 
 class Schedules:
-    """Of one term."""
+    """Handles the schedules of a partition during one term."""
 
     def __init__(self, store: PartitionStore, term: Term, services: Services) -> None:
         self._store = store
@@ -68,7 +68,7 @@ class Schedules:
         return schedules_from(self._store, request.first, request.rows_max)
 
     def change(self, request: SubmitScheduleChange, reply: Reply) -> None:
-        """Answers by `reply`, when the change was applied; raises RpcFailure."""
+        """Write a change of a schedule; reply when it is applied. Raises RpcFailure."""
         ticket = request.ticket
         if self._term.is_full or len(self._waiting) >= CHANGES_MAX:
             raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")

@@ -65,7 +65,7 @@ class ForeignSnapshot(SnapshotError):
 
 
 class SnapshotSourceChanged(SnapshotError):
-    """A local file was not as long as it was said to be while it was read: export again."""
+    """The size of a local file differed from its listed size during the read: export again."""
 
     def __init__(self, name: str, expected_bytes: int, read_bytes: int) -> None:
         super().__init__(

@@ -249,8 +249,8 @@ class SnapshotRepository:
     async def verify(
         self, partition: PartitionId, snapshot: SnapshotId, target: Nowhere
     ) -> ListedSnapshot | None:
-        """Read every byte of a snapshot; `problem` is None if it is good. None: not retained, or
-        not any more: its files may be on their way out.
+        """Read every byte of a snapshot; `problem` is None if it is good. Returns None if the
+        snapshot is not retained (any more): its files may be being deleted.
         """
         retained = {known.snapshot_id: known for known in await self._retained(partition)}
         if snapshot not in retained:
@@ -336,7 +336,7 @@ class SnapshotRepository:
             return PublishedSnapshot(snapshot, True, latest, uploaded_bytes)
         if latest.newest.min_applied_lsn < snapshot.min_applied_lsn:
             return None
-        # What any former put of ours was conditioned on is gone: it cannot happen any more.
+        # The precondition of our earlier puts no longer holds, so none can still succeed.
         self._prune_later(partition, (snapshot,))
         return PublishedSnapshot(latest.newest, False, latest, uploaded_bytes)
 
@@ -482,8 +482,8 @@ class SnapshotRepository:
             logger.info("old snapshot not deleted yet", path=directory, reason=str(error))
 
     async def _sweep(self, partition: PartitionId) -> None:
-        """Remove what nodes that crashed have left. A snapshot may still be on its way if it is
-        newer than all known ones; others are never announced (`_settled`).
+        """Remove the leftovers of crashed nodes. A snapshot that is newer than all known ones may
+        still be uploading; older ones are never announced (`_settled`).
         """
         try:
             paths = await self._paths(partition)

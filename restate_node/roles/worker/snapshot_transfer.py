@@ -76,7 +76,7 @@ class SnapshotTarget(Protocol):
 
 
 class ContentDigest:
-    """Counts and hashes what it is shown, on whatever thread has the piece; one at a time."""
+    """Counts and hashes pieces, one at a time, on the thread that transfers them."""
 
     __slots__ = ("_sha256", "size_bytes")
 
@@ -94,7 +94,7 @@ class ContentDigest:
 
 
 class _TooLong(Exception):
-    """More comes than the manifest says."""
+    """The file is longer than its size in the manifest."""
 
 
 async def send_files(
@@ -142,7 +142,7 @@ async def fetch_files(
 
 
 class _Count:
-    """Of one file, on whatever thread has its pieces."""
+    """Counts the bytes of one file, on the thread that transfers its pieces."""
 
     __slots__ = ("size_bytes",)
 
@@ -161,17 +161,17 @@ class Nowhere:
 
     @property
     def read_bytes(self) -> int:
-        """So far."""
+        """The number of bytes read so far."""
         return sum(file.size_bytes for file in self._files)
 
     async def write(self, name: str, fill: Fill) -> None:
-        # One each: threads that add to the same number lose some.
+        # One counter for each file: threads that share a counter would lose updates.
         file = _Count()
         self._files.append(file)
         await fill(file.add)
 
     async def clear(self) -> None:
-        """There is nothing."""
+        """Do nothing: this target keeps no files."""
 
 
 def _outgoing(pieces: Pieces, file: SourceFile, digest: ContentDigest) -> Pieces:
@@ -179,7 +179,7 @@ def _outgoing(pieces: Pieces, file: SourceFile, digest: ContentDigest) -> Pieces
         for piece in pieces:
             digest.add(piece)
             yield piece
-    # Raised inside of the upload, so that the object never comes to be.
+    # Raise during the upload, so that the object is never created.
     if digest.size_bytes != file.size_bytes:
         raise SnapshotSourceChanged(file.name, file.size_bytes, digest.size_bytes)
 
@@ -187,7 +187,7 @@ def _outgoing(pieces: Pieces, file: SourceFile, digest: ContentDigest) -> Pieces
 async def _fetch(
     objects: ObjectStore, key: str, file: SnapshotFile, target: SnapshotTarget
 ) -> str | None:
-    """What is wrong with the file after some attempts; None when it is in the target."""
+    """Download a file, with retries. Returns the problem, or None once it is in the target."""
     if file.sha256 is None:
         return "has no SHA-256 in metadata.json: it was written by another software"
     problem: str | None = None
@@ -214,7 +214,7 @@ async def _receive(
     target: SnapshotTarget,
     digest: ContentDigest,
 ) -> None:
-    """One attempt; the digest tells what came."""
+    """Download the file once. `digest` counts and hashes the received bytes."""
 
     async def fill(write: Write) -> None:
         def take(piece: Piece) -> None:

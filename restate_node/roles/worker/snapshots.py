@@ -47,7 +47,7 @@ SNAPSHOT_FAILURES: Final = (SnapshotError, ObjectStoreError, StoreError)
 
 
 class TargetNotReached(SnapshotError):
-    """The partition has not applied what the snapshot shall hold."""
+    """The partition has not yet applied the LSN that the snapshot must reach."""
 
 
 class DiskDirectory:
@@ -140,7 +140,7 @@ class PartitionSnapshots:
                 refresh_at = now + REFRESH_INTERVAL_S
                 await self._attempt("repository cannot be read", self._refresh)
             if self._is_known and may_export() and self._is_due():
-                # After a failure, not before the next look into the repository.
+                # After a failure, retry only after the next read of the repository.
                 self._is_known = await self._attempt("snapshot failed", lambda: self.create(None))
             await asyncio.sleep(CHECK_INTERVAL_S * self._context.rng.uniform(0.7, 1.3))
 
@@ -185,7 +185,7 @@ class PartitionSnapshots:
                 written=self._store.format,  # read behind the export, which may hold later records
             )
         finally:
-            with suppress(StoreError):  # The next start removes what stays.
+            with suppress(StoreError):  # The next start removes any leftovers.
                 await directory.clear()
         self._status = published.status
         self._jitter = self._context.rng.random()

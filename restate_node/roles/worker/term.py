@@ -52,7 +52,7 @@ class Term:
         return self.appender.is_full
 
     def announce(self, number: wal.SelfProposal, key: int, command: wal.AnnounceLeader) -> None:
-        """The first record of all."""
+        """Write the announcement, the first record of the term."""
         assert number == wal.SelfProposal(self.epoch, 0), "an announcement is record 0"
         self._submit(number, key, command, self._own_committed)
 

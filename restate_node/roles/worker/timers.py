@@ -34,7 +34,7 @@ FULL_PAUSE_S: Final = 0.05
 
 
 class Timers:
-    """One term's watch over the timers."""
+    """Fires the timers during one term."""
 
     def __init__(
         self, store: PartitionStore, term: Term, clock: Clock, schedules: Schedules
@@ -50,12 +50,12 @@ class Timers:
 
     @property
     def is_late(self) -> bool:
-        """Whether a timer was due at the last look: it is in the table until that is applied."""
+        """Whether a timer was due at the last scan. It stays in the table until applied."""
         return self._is_late
 
     @property
     def next_ms(self) -> int | None:
-        """When the first timer is due that was not at the last look; None when there is none."""
+        """The time of the first timer that was not yet due at the last scan, or None."""
         return self._next_ms
 
     def set(self, at_ms: int) -> None:
@@ -69,7 +69,7 @@ class Timers:
             self._look.set()
 
     async def run(self) -> None:
-        """Until cancelled. Cancellation-safe: what was not proposed stays in the table."""
+        """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
         while True:
             self._look.clear()
             pause_s = self._propose_due()
@@ -80,7 +80,7 @@ class Timers:
                 pass
 
     def _propose_due(self) -> float | None:
-        """Propose what is due; how long to wait, None when nothing is to be waited for."""
+        """Propose the due timers. Returns how long to wait, or None if no timer is left."""
         now_ms = self._clock.unix_ms()
         timers = first_timers(self._store, FIRST_ROWS)
         if timers and timers[-1].at_ms <= now_ms:

@@ -31,7 +31,7 @@ Answer = Callable[[AttachInvocation, Reply], None]
 
 
 class UnknownInvocations:
-    """One term's questions; `answer` looks again and replies."""
+    """The open requests of one term. `answer` repeats the lookup and replies."""
 
     def __init__(self, store: PartitionStore, answer: Answer) -> None:
         self._store = store
@@ -61,7 +61,7 @@ class UnknownInvocations:
         return committed
 
     async def run(self) -> None:
-        """Until cancelled. Cancellation-safe: `close` answers what is left."""
+        """Run until cancelled. Cancellation-safe: `close` answers the remaining requests."""
         while True:
             await self._look.wait()
             self._look.clear()

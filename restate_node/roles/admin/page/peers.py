@@ -30,7 +30,7 @@ class AdminPeers:
         self._addresses: dict[str, str] = {}
 
     async def addresses(self) -> dict[str, str]:
-        """By the name of the node. A peer that has never told its address is left out."""
+        """The addresses by node name. A peer that has never reported one is left out."""
         admins = self._cluster.metadata.nodes.value.with_role(Role.ADMIN)
         peers = {n.name: n.current_generation for n in admins if n.name != self._own_name}
         new = self._cluster.liveness.alive.value.difference(self._asked.values())

@@ -12,7 +12,7 @@
 Tools may put the version of the API that they use before a path: `/v3/deployments`. All supported
 versions get the same responses.
 
-Web pages of others are refused before anything else (`rest.web_pages`).
+Requests from foreign web pages are refused first (`rest.web_pages`).
 
 Errors have a JSON body `{"message": …, "restate_code": …}`; an unknown path is a 404 without one.
 Everything that a client sends is bounded before it is read.
@@ -122,7 +122,7 @@ class AdminApplication:
 
 
 def _route(path: str, handlers: Mapping[str, Handler]) -> Route:
-    """One for all methods of a path, so that a refusal names them all."""
+    """One route for all methods of a path, so that a refusal lists all allowed methods."""
 
     async def answer(request: Request) -> Response:
         method = "GET" if request.method == "HEAD" else request.method

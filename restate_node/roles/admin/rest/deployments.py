@@ -1,5 +1,5 @@
-"""`/deployments`: registering, looking, updating, removing. An address is a `uri` or an `arn`; as
-on Restate, the `uri` wins if there are both, and a role means nothing to it.
+"""`/deployments`: register, read, update and remove. An address is a `uri` or an `arn`. As on
+Restate, the `uri` wins if both are given, and a role is ignored for a `uri`.
 
 POST   /deployments                    discover and register; 201, or 200 if it was known
 GET    /deployments[/{deployment}]
@@ -258,7 +258,7 @@ def _not_forced(how: str) -> RequestRefused:
 
 
 def _address(wanted: RegisterDeployment | UpdateDeployment) -> str | None:
-    """Where the deployment is, in one spelling; raises RequestRefused."""
+    """The normalised address of the deployment. Raises RequestRefused."""
     if wanted.auth is not None:
         raise RequestRefused(
             501,
@@ -289,7 +289,7 @@ def _invalid(field: str, error: ValueError) -> RequestRefused:
 
 
 def normal_uri(uri: str) -> str:
-    """One spelling for one address; raises RequestRefused unless it is an HTTP address."""
+    """Normalise a URI. Raises RequestRefused unless it is an HTTP address."""
     try:
         plain = "".join(letter if letter.isascii() else quote(letter) for letter in uri.strip())
         if len(plain) > URI_CHARACTERS_MAX:

@@ -308,7 +308,7 @@ def _from(options: _Options) -> int:
 
 
 def _check_version(standing: PinnedService, deployment: Deployment) -> None:
-    """A journal is read by the version that wrote it; raises RequestRefused."""
+    """Raise RequestRefused unless the deployment supports the journal's protocol version."""
     version = standing.protocol_version
     lowest, highest = deployment.protocol_version_min, deployment.protocol_version_max
     if version is not None and not lowest <= version <= highest:

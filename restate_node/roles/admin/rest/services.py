@@ -151,7 +151,7 @@ class ServiceHandlers:
             raise RequestRefused(400, str(bad)) from None
         name = request.path_params["service"]
         new_state = {key: _value(value) for key, value in wanted.new_state.items()}
-        # What a service left behind can be cleared when the service is gone.
+        # The state of a service can still be cleared after the service was removed.
         if new_state or self._registry.schema.service(name) is not None:
             self._check_keyed(request)
         try:

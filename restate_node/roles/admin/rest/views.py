@@ -52,7 +52,7 @@ _HANDLER_TYPES = {
 
 
 def deployment_view(deployment: Deployment) -> DeploymentView:
-    """With names and revisions of its services."""
+    """A deployment with the names and revisions of its services."""
     view = LambdaDeployment if deployment.is_function else HttpDeployment
     services = [ServiceRevision(one.name, one.revision) for one in deployment.services.values()]
     return view(**_deployment(deployment), services=services)
@@ -61,7 +61,7 @@ def deployment_view(deployment: Deployment) -> DeploymentView:
 def detailed_deployment_view(
     deployment: Deployment, defaults: HandlerDefaults
 ) -> DetailedDeploymentView:
-    """With all about its services."""
+    """A deployment with full views of its services."""
     view = DetailedLambdaDeployment if deployment.is_function else DetailedHttpDeployment
     return view(**_deployment(deployment), services=service_views(deployment, defaults))
 
@@ -158,7 +158,7 @@ def _deployment(deployment: Deployment) -> dict[str, Any]:
 
 
 def _place(deployment: Deployment) -> dict[str, Any]:
-    """How it is reached. Functions have no protocol mode: they always answer one request."""
+    """The connection fields. Functions have no protocol mode: they always answer one request."""
     if not deployment.is_function:
         return {
             "uri": deployment.uri,
@@ -174,7 +174,7 @@ def _place(deployment: Deployment) -> dict[str, Any]:
 
 
 def _workflow_retention(service: Service, defaults: HandlerDefaults) -> int:
-    """The handler that runs the workflow may have its own, which then holds."""
+    """The retention of a workflow. That of its run handler, if set, takes precedence."""
     run = next(
         (known for known in service.handlers.values() if known.kind is TargetKind.WORKFLOW_RUN),
         None,
@@ -254,7 +254,7 @@ def _body_of(rules: InputRules) -> Body | None:
 
 
 def input_content_type(rules: InputRules) -> ContentPattern | None:
-    """What a client would send; None for nothing."""
+    """The content type that a client would send; None for no body."""
     body = _body_of(rules)
     return None if body is None else body.content
 

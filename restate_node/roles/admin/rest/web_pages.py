@@ -67,10 +67,10 @@ class PageRule:
 
 
 def _split(url: str) -> SplitResult | None:
-    """None for what has no host, as the origin `null` of a page from a file."""
+    """Split a URL. None if it has no host, like the origin `null` of a page from a file."""
     try:
         parts = urlsplit(url)
-        _ = parts.port  # raises ValueError if it is none
+        _ = parts.port  # raises ValueError for an invalid port
     except ValueError:
         return None
     return parts if parts.hostname else None

@@ -1,4 +1,4 @@
-"""pyarrow, for the modules beside: it has no type information, so its objects are Any here.
+"""pyarrow for this package. It has no type information, so its objects are Any here.
 
 Imported by the processes of queries only: it is large, and a node without queries never loads it.
 """

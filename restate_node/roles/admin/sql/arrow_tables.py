@@ -39,9 +39,9 @@ def schema_of(table: SqlTable) -> Schema:
 
 
 def batch_of(table: SqlTable, rows: Sequence[Sequence[Any]], names: frozenset[str]) -> RecordBatch:
-    """Rows of these columns, in the order of the table, as a batch; of none, one without values.
+    """Build a batch of the named columns, in table order. Without names, it has no values.
 
-    Behind these values, a row may have others.
+    A row may have further values after these.
     """
     columns = [column for column in table.columns if column.name in names]
     by_column = zip(*rows, strict=True) if rows else repeat(())

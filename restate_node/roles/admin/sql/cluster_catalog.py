@@ -208,7 +208,7 @@ class ClusterRows:
 
 
 class _OfNodes:
-    """A scan of what each living member has by itself, all asked at once. None: it is dead."""
+    """Asks all living members at once for their own rows. None marks a dead member."""
 
     is_narrow = False
 

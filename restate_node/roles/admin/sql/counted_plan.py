@@ -1,14 +1,14 @@
-"""Counts of invocations without going through them.
+"""Counts invocations without reading each of them.
 
     select status, count(*) … group by status        leaders count: completed 998,000, paused 2,000
 
     Aggregate  count(1)      ─▶  sum(number of rows)
       TableScan 1,000,000    ─▶    a table of 2 rows
 
-The plan of a query that only counts, sums and compares columns by which leaders count is built once
-more, over few rows that stand for many. Its answer is the same, since each part is the same but for
-the aggregates, and each of those is either told how many rows one stands for, or does not mind.
-Every other query is left to its own plan.
+Some queries only count, sum and compare the columns by which leaders count invocations. Their plan
+is rebuilt over a few counted rows, each of which represents many. The answer stays the same: only
+the aggregates change, and each of them either uses the count of a row or does not depend on it. All
+other queries keep their own plan.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class _Need(NamedTuple):
 
 
 def counted_frame(plan: Any, context: Any, read: ReadTable) -> Any | None:
-    """The same query, not optimised yet, over counted rows; None if it looks at more, or if they
-    cannot be had. `context` has no tables.
+    """Rebuild the query over counted rows, not yet optimised. None if it needs more than these
+    rows, or if they are unavailable. `context` has no tables.
     """
     need = _need(plan)
     if need is None:
@@ -75,7 +75,7 @@ def counted_frame(plan: Any, context: Any, read: ReadTable) -> Any | None:
 
 
 def _need(plan: Any) -> _Need | None:
-    """None: other columns, or more than one aggregation right over the rows that pass."""
+    """None if the plan reads other columns, or is more than one aggregation of filtered rows."""
     text: str = plan.display_indent()
     source = _aggregated(plan)
     tables = _SCAN.findall(text)
@@ -94,8 +94,8 @@ def _need(plan: Any) -> _Need | None:
 
 
 def _need_of_join(join: Any, text: str, tables: list[str]) -> _Need | None:
-    """Invocations beside their attempts, as the web interface counts them. Only those that are
-    invoked have attempts, and the id serves to find these.
+    """Recognise the join of invocations and attempts that the web interface counts. Only
+    invocations in the stage invoked have attempts, and the id serves to find them.
     """
     node, left = join.to_variant(), join.inputs()[0]
     status, state = SYS_INVOCATION_STATUS.name, SYS_INVOCATION_STATE.name
@@ -119,7 +119,7 @@ def _need_of_join(join: Any, text: str, tables: list[str]) -> _Need | None:
 
 
 def _aggregated(plan: Any) -> Any | None:
-    """The rows below the only aggregation; None if it cannot be had over counted rows."""
+    """The input of the only aggregation; None if counted rows cannot answer it."""
     while _kind(plan) in _TOP:
         if _kind(plan) == "Limit" and plan.to_variant().fetch() is None:
             return None
@@ -176,7 +176,7 @@ def _aggregation(frame: Any, node: Any) -> Any:
     frame = frame.aggregate(groups, list(named.values()))
     if groups:
         return frame
-    for name in named:  # of no rows there is no sum, but a count: 0
+    for name in named:  # without rows a sum is null, but a count must be 0
         if name.startswith("count("):
             count = functions.coalesce(_column(name), datafusion.lit(0))
             frame = frame.with_column(name, count)
@@ -184,7 +184,7 @@ def _aggregation(frame: Any, node: Any) -> Any:
 
 
 def _aggregate(node: Any, expression: Any) -> Any | None:
-    """The same over counted rows; None if there is no such."""
+    """The equivalent aggregate over counted rows, or None if there is none."""
     name: str = expression.canonical_name()
     if name.startswith(_INDIFFERENT):
         return Expr(expression)

@@ -161,7 +161,7 @@ class TableScanner:
         return found
 
     def _one_of_each_key(self, restriction: Restriction) -> list[RecordBatch]:
-        """Those that have not ended are read first: then none that ends meanwhile is missed. Raises
+        """Read unfinished invocations first, so that one that ends meanwhile is not missed. Raises
         OnlyByKey.
         """
         statuses = restriction.statuses or STATUSES[self._table.name]

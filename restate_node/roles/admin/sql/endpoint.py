@@ -7,8 +7,8 @@
                              501 {"message": …}  the SQL engine is not installed
                              503 {"message": …}  other queries use the places or the memory
 
-The status is decided when the first piece is there. What goes wrong later can only be told by
-breaking off the body.
+The status is decided when the first piece is ready. After that, the node can report an error only
+by aborting the body.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ async def _body(request: Request) -> bytes:
 
 
 def _form(accept: str) -> ResultFormat:
-    """JSON for those who name it."""
+    """Choose JSON if the Accept header names it."""
     types = {part.partition(";")[0].strip().lower() for part in accept.split(",")}
     return ResultFormat.JSON if ResultFormat.JSON.value in types else ResultFormat.ARROW
 

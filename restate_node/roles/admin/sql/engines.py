@@ -1,4 +1,4 @@
-"""The two engines of an admin node: what users ask over HTTP, what operators ask with `restatectl`.
+"""The two SQL engines of an admin node: for users over HTTP, and for `restatectl`.
 
 They know different tables, as in Restate: `sys_*` are not for operators, `nodes` not for users.
 Nothing of DataFusion is loaded before the first query.

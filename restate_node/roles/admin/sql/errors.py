@@ -18,7 +18,7 @@ class QueryRefused(QueryError):
 
     @property
     def is_unreadable(self) -> bool:
-        """It is not even SQL."""
+        """Whether the text is not valid SQL."""
         return str(self).startswith("SQL error")
 
 

@@ -1,4 +1,4 @@
-"""What an answer may look like, for those who ask; the bytes are made in `formats`."""
+"""The formats of a query's answer. `formats` encodes them."""
 
 from __future__ import annotations
 

@@ -3,8 +3,8 @@
     value->'a'->>'b' = 'x'      ─▶   "json_as_text​1"(value, 'a', 'b') = 'x'
     json_get(value, 'a', 0)     ─▶   json_get(value, 'a', 0)
 
-DataFusion for Python plans no operators of others, and a function of others has one list of types.
-So operators become calls, and each list of types gets a function of its own. Their names carry a
+DataFusion for Python has no custom operators, and a custom function has only one list of types. So
+operators become calls, and each list of types gets a function of its own. Their names carry a
 number behind an invisible mark; `title` takes it out of the columns' names again. A query without
 JSON stays as it is.
 """
@@ -92,7 +92,7 @@ class JsonQuery:
         at = 0
         while found := _MARKED.search(text, at):
             function = self.functions.get(found[0])
-            if function is None:  # somebody's own text
+            if function is None:  # text that the user wrote
                 at = found.end()
                 continue
             is_call = function.operation is not None
@@ -114,7 +114,7 @@ class _Call(SyntaxNode):
 
 
 def json_query(sql: str) -> JsonQuery:
-    """The query in which JSON is read by calls only. Raises QueryRefused."""
+    """Rewrite the query so that it reads JSON only through calls. Raises QueryRefused."""
     nodes = parse(sql) if _JSON.search(sql) else None
     if nodes is None:
         return JsonQuery(sql)  # without JSON, or DataFusion will say what is wrong with it
@@ -131,7 +131,7 @@ class _Rewriter:
         """Names given to values of `json_get`: they are no text when an outer query reads them."""
 
     def rewrite(self, nodes: list[SyntaxNode]) -> None:
-        """Innermost first: what stands in brackets may be an operand."""
+        """Rewrite the innermost brackets first, because they may be an operand."""
         for node in nodes:
             if node.parts is not None:
                 self.rewrite(node.parts)
@@ -189,7 +189,7 @@ class _Rewriter:
             nodes[at] = self._written(call, nodes[at].before)
 
     def _call(self, name: str, document: Sequence[SyntaxNode], path: tuple[str, ...]) -> _Call:
-        """With one path, if the document is itself a part of one."""
+        """Build the call. If the document is itself a part of another, join the two paths."""
         inner = _only_call(document)
         if inner is not None:
             return _Call("", function=name, document=inner.document, path=inner.path + path)
@@ -221,7 +221,7 @@ class _Rewriter:
 
 
 def _separated(arguments: Sequence[SyntaxNode]) -> list[list[SyntaxNode]]:
-    """By commas, and without the comment that may stand before the closing bracket."""
+    """Split the arguments at commas, and drop a comment before the closing bracket."""
     found: list[list[SyntaxNode]] = [[]]
     for node in arguments[:-1]:
         if node.text == ",":
@@ -232,7 +232,7 @@ def _separated(arguments: Sequence[SyntaxNode]) -> list[list[SyntaxNode]]:
 
 
 def _only_call(nodes: Sequence[SyntaxNode]) -> _Call | None:
-    """The call of `json_get` that is all there is here, brackets aside."""
+    """The call of `json_get`, if the nodes contain nothing else but brackets."""
     nodes = [node for node in nodes if node.text]
     if len(nodes) != 1:
         return None

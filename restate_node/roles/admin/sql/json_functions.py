@@ -55,7 +55,7 @@ UNION: Final = pa.sparse_union(
 
 
 def register(context: Any, functions: Iterable[tuple[str, JsonFunction]]) -> None:
-    """Make them known to a session, by the names that the query uses."""
+    """Register the functions in a session, under the names that the query uses."""
     for name, function in functions:
         compute, takes, gives = _implementation(function)
         context.register_udf(_datafusion.udf(compute, takes, gives, "immutable", name))
@@ -103,7 +103,7 @@ def text_at(document: str | None, path: Sequence[Step | None]) -> bytes | None:
 
 
 def _member(text: bytes | None, step: Step | None) -> bytes | None:
-    """A text may be an index, too; a number is no key."""
+    """Follow one step of a path. A string may also be an index; a number is never a key."""
     if not text or step is None:
         return None
     found: msgspec.Raw | None = None
@@ -149,7 +149,7 @@ def _as_text(text: bytes | None) -> str | None:
 
 
 def _integer(text: bytes | None) -> int | None:
-    """Also of a string that has one."""
+    """Read an integer, also from a string that contains one."""
     found = _as_text(text) or ""
     return int(found) if _INTEGER.fullmatch(found) and int(found) in _INTEGERS else None
 
@@ -201,7 +201,7 @@ _READERS: Final[dict[str, tuple[Callable[[bytes | None], Any], DataType]]] = {
 
 
 def _union(values: Sequence[tuple[int, Any]]) -> Any:
-    """Each member is a whole column, with something in the rows that are not its own."""
+    """Build the union. Each member is a full column, padded in the rows of other members."""
     members = [
         pa.array([value if of == member else other for of, value in values], kind)
         for member, (_, kind, other) in enumerate(_UNION_MEMBERS)

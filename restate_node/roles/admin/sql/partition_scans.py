@@ -47,7 +47,7 @@ def open_scan(
     partitions: PartitionTable,
     memory: Share,
 ) -> RowScan:
-    """As the restriction says. Raises OnlyByKey."""
+    """Open the scan that the restriction requests. Raises OnlyByKey."""
     reads, reading = plan_reads(table, restriction, partitions), restriction.reading
     if reading is Reading.BY_KEY:
         return PartitionScan(read_page, reads, memory, is_exact=False)
@@ -61,7 +61,7 @@ def open_scan(
 async def read_pages(
     read_page: ReadPage, reads: Sequence[ReadRows], *, is_exact: bool
 ) -> list[Rows]:
-    """All at once. Raises RowsUnavailable, and OnlyByKey if they must be exactly as asked for."""
+    """Read all pages at once. Raises RowsUnavailable, and with `is_exact` also OnlyByKey."""
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(_page(read_page, read)) for read in reads]
@@ -86,7 +86,7 @@ class PartitionScan:
     def __init__(
         self, read_page: ReadPage, reads: list[ReadRows], memory: Share, *, is_exact: bool
     ) -> None:
-        """`is_exact`: rows that were read otherwise than asked for are of no use."""
+        """`is_exact`: reject rows that were not read in the requested way."""
         self._read_page = read_page
         self._reads = [replace(read, row_bytes_max=ROW_BYTES_MAX) for read in reads]
         self._memory = memory
@@ -173,7 +173,7 @@ class SortedScan:
                 part.read = replace(read, after=page.after, rows_max=rows_max)
 
     def _merged(self) -> list[list[Any]]:
-        """As far as every partition with more to come has a row."""
+        """Merge rows for as long as every unfinished partition has one in memory."""
         merged: list[list[Any]] = []
         heads = [(self._place(part), at) for at, part in enumerate(self._parts) if part.rows]
         heapify(heads)

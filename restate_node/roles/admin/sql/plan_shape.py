@@ -1,4 +1,4 @@
-"""How little of a table a query needs, as its plan shows.
+"""Finds out from the plan of a query which rows of a table it needs.
 
     Sort: created_at DESC, fetch=50        the first 50 rows by a time, and those of the
       Projection                           same millisecond, whatever decides among them
@@ -31,7 +31,7 @@ _ANY: Final = re.compile(r"first_value\((\w+\.)?\w+\)|sum\((\w+\.)?retry_count\)
 
 @dataclass(frozen=True, slots=True)
 class First:
-    """Only so many rows count: the first by the time in this column."""
+    """The query needs only this many rows: the first ones by the time in this column."""
 
     column: str
     count: int
@@ -60,10 +60,10 @@ def first_rows(plan: Any) -> dict[str, First]:
 
 
 def grouped_by_key(plan: Any) -> str | None:
-    """The table, if only one row counts for each service, key and status, whichever it is.
+    """The table, if the query needs just one arbitrary row for each service, key and status.
 
-    So `restate services status` looks for the invocations that hold keys. Of those that have ended
-    none has retries, so a sum of them does not mind either.
+    `restate services status` uses such a query to find the invocations that hold keys. Completed
+    invocations have no retries, so the sum of retries stays correct, too.
     """
     while type(plan.to_variant()).__name__ in ("Projection", "SubqueryAlias", "Sort"):
         plan = plan.inputs()[0]
@@ -95,7 +95,7 @@ def _ends_sorted(plan: Any) -> bool:
 
 
 def _sorts(plan: Any) -> Iterator[Any]:
-    """From the outermost on."""
+    """The sorts of the plan, outermost first."""
     node = plan.to_variant()
     if type(node).__name__ == "Sort":
         yield node
@@ -104,7 +104,7 @@ def _sorts(plan: Any) -> Iterator[Any]:
 
 
 def _source(plan: Any, column: Any) -> tuple[str, str] | None:
-    """The table of which each row is in the result, and which of its columns that one is."""
+    """The table and column behind a result column, if all rows of the table reach the result."""
     node = plan.to_variant()
     match type(node).__name__:
         case "TableScan" if node.fetch() is None:
@@ -134,7 +134,7 @@ def _relation(plan: Any) -> str | None:
 
 
 def _former(projection: Any, name: str) -> Any | None:
-    """The column below a projection that has this name above; None if it is not just passed on."""
+    """The input column that a projection passes on under this name; None if it is computed."""
     named = [e for e in projection.projections() if _name(e) == name]
     if len(named) != 1 or named[0].variant_name() != "Column":
         return None

@@ -1,4 +1,4 @@
-"""What a filter says about the columns that tell where rows are.
+"""Derives from a filter the possible values of the columns that locate rows.
 
 DataFusion hands each scan the part of the `where` that it must apply, as an Arrow expression, which
 cannot be taken apart from outside. So we guess and let Arrow prove:
@@ -34,7 +34,7 @@ _TIME = re.compile(r"\b\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}(?=Z)")
 
 
 def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> Restriction:
-    """What the filter of a scan leaves over; `expression` None filters nothing."""
+    """The restriction that follows from a scan's filter. `expression` None filters nothing."""
     if expression is None:
         return Restriction()
     text = str(expression)
@@ -83,7 +83,7 @@ def _of_invocations(table: SqlTable, schema: Schema, expression: Expression) -> 
 def _deployments(
     expression: Expression, schema: Schema, guesses: Sequence[str]
 ) -> frozenset[str] | None:
-    """Of those that have ended. They have no attempt, so a filter may also name its deployment."""
+    """The pinned deployments that can pass among ended invocations, which have no last attempt."""
     if "pinned_deployment_id" not in str(expression):
         return None
     ended = pc.field("status") == "completed"
@@ -93,7 +93,7 @@ def _deployments(
 
 
 def _has_failed(expression: Expression, schema: Schema) -> bool | None:
-    """If it is the same for all that can pass."""
+    """Whether the rows that can pass have failed; None unless it is the same for all."""
     if "completion_result" not in str(expression):
         return None
     result = pc.field("completion_result")
@@ -168,7 +168,7 @@ def _proved(
 
 
 def _satisfiable(expression: Expression, schema: Schema, cases: Sequence[Any]) -> list[int]:
-    """The cases that the expression does not rule out: each is a file of which that is known."""
+    """The cases that the expression does not rule out. Arrow sees each case as a file."""
     files = ds.FileSystemDataset.from_paths(
         [str(at) for at in range(len(cases))],
         schema=schema,

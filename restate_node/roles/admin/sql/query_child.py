@@ -145,11 +145,11 @@ def _limit_memory(bytes_max: int) -> None:
 
 
 def main() -> None:
-    """Talk with the node over standard input and output; what others print goes to the log."""
+    """Talk with the node over standard input and output. Other output goes to the log."""
     sending = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     _Child(sys.stdin.buffer, sending).run()
-    os._exit(0)  # a query may compute on
+    os._exit(0)  # a query may still be computing
 
 
 if __name__ == "__main__":

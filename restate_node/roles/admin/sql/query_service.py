@@ -53,7 +53,7 @@ def _warnings(missing: list[Missing]) -> list[messages.QueryWarning]:
 
 
 def _status(error: QueryError) -> StatusCode:
-    """INTERNAL also for names that do not exist: what operators' tools are used to."""
+    """Unknown names are INTERNAL, too, because operators' tools expect that."""
     if isinstance(error, NoSqlEngine):
         return StatusCode.UNAVAILABLE
     if isinstance(error, TooManyQueries):

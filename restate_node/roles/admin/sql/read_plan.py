@@ -7,7 +7,7 @@
     partition_key = 7        the partition of that key
     nothing of the kind      every partition, by time if only some statuses count
 
-Decided purely, for each scan anew, since the partition table is the one of the moment.
+Pure. Each scan is planned again, because the partition table may have changed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from restate_node.types.partitions import PartitionTable
 def plan_reads(
     table: SqlTable, restriction: Restriction, partitions: PartitionTable
 ) -> list[ReadRows]:
-    """First pages to ask for, by partition; together they hold every row that counts."""
+    """The first request for each partition. Together the reads cover all matching rows."""
     service, scope = _only(restriction.services), _only(restriction.scopes)
     columns = None if restriction.columns is None else table.ordered(restriction.columns)
     if restriction.ids is not None:
@@ -67,7 +67,7 @@ def plan_reads(
 def _holders(
     restriction: Restriction, partitions: PartitionTable, key: str | None = None
 ) -> list[PartitionId]:
-    """The partitions that may have rows that count, of one key or of any."""
+    """The partitions that may have matching rows, for one key or for any."""
     if restriction.scopes is not None:
         return _partitions_of(map(partition_key_of_scope, restriction.scopes), partitions)
     if restriction.is_unscoped and key is not None:
@@ -78,8 +78,8 @@ def _holders(
 
 
 def _reading(table: SqlTable, restriction: Restriction) -> Reading:
-    """Of all that are kept, probably few have not ended, have failed, or are of one handler or
-    time. The leader knows whether it is so.
+    """Choose how to read. Probably few retained invocations are unfinished, have failed, or match
+    one handler or time. The leader checks that guess.
     """
     if restriction.reading is not Reading.BY_KEY or table.name not in LISTED_TABLES:
         return restriction.reading
@@ -96,7 +96,7 @@ def _sorted(values: frozenset[str] | None) -> tuple[str, ...] | None:
 
 
 def _invocations(texts: Iterable[str]) -> list[RawInvocationId]:
-    """What is no id is the id of no row."""
+    """Parse the ids. Invalid ones are dropped, because they match no row."""
     found: set[RawInvocationId] = set()
     for text in texts:
         try:
@@ -112,5 +112,5 @@ def _partitions_of(keys: Iterable[int], partitions: PartitionTable) -> list[Part
 
 
 def _only(values: frozenset[str] | None) -> str | None:
-    """One value can be asked for, several cannot."""
+    """The only value, or None: a request cannot name several."""
     return next(iter(values)) if values is not None and len(values) == 1 else None

@@ -110,7 +110,7 @@ def _batches(
 
 
 def _context(memory_bytes_max: int = MEMORY_BYTES_MAX) -> Any:
-    """One partition: more would only make threads that wait for the same leaders."""
+    """Use one DataFusion partition: more would only add threads that wait for the same leaders."""
     configuration = (
         datafusion.SessionConfig()
         .with_information_schema(True)
@@ -127,5 +127,5 @@ def _context(memory_bytes_max: int = MEMORY_BYTES_MAX) -> Any:
 
 
 def _text(error: Exception) -> str:
-    """What DataFusion says, on one line, without what its Python package puts before it."""
+    """DataFusion's message on one line, without the prefix that its Python package adds."""
     return " ".join(str(error).removeprefix("DataFusion error: ").split())

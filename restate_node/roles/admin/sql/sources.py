@@ -27,7 +27,7 @@ class Times:
 
 @dataclass(frozen=True, slots=True)
 class Restriction:
-    """The only values that the columns of a table can have in rows that count. None: any."""
+    """The values that columns can have in matching rows. None allows any value."""
 
     ids: frozenset[str] | None = None
     services: frozenset[str] | None = None
@@ -82,7 +82,7 @@ class RowScan(Protocol):
 
     @property
     def missing(self) -> Sequence[Missing]:
-        """Who could not be asked, if that is no failure; complete at the end of the scan."""
+        """The unreachable nodes, if the scan tolerates them. Complete at the end of the scan."""
         ...
 
     async def next_rows(self) -> list[list[Any]] | None:

@@ -98,7 +98,7 @@ class SyntaxNode:
 
     @property
     def word(self) -> str:
-        """In small letters, for comparisons with keywords and names of functions."""
+        """The text in lower case, for comparisons with keywords and function names."""
         return self.text.lower()
 
     @property
@@ -196,7 +196,7 @@ def right_operand(nodes: Sequence[SyntaxNode], start: int) -> int:
 
 
 def _term_start(nodes: Sequence[SyntaxNode], end: int) -> int:
-    """Of `t.name`, `f(…)`, `term[1]`, `term::type(…)` or a value."""
+    """Where a term begins: `t.name`, `f(…)`, `term[1]`, `term::type(…)` or a value."""
     at = end - 1
     while at:
         before = nodes[at - 1]

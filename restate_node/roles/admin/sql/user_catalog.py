@@ -81,7 +81,7 @@ class UserRows:
 
 
 def registered_rows(table: SqlTable, registry: Schema) -> list[list[Any]]:
-    """Of the two tables about what is registered."""
+    """The rows of either table about the registry: services or deployments."""
     if table is SYS_DEPLOYMENT:
         return [_deployment_row(deployment) for deployment in registry.deployments.values()]
     assert table is SYS_SERVICE, f"{table.name} is not about what is registered"

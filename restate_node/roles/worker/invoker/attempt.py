@@ -97,7 +97,7 @@ def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
 
 
 def _payload_bytes(beginning: SessionBegin) -> int:
-    """Of journal and state together. Large values pass piece by piece."""
+    """The size of journal and state together. Large values are sent piece by piece."""
     payloads = [entry.payload for entry in beginning.journal]
     payloads += [value for _, value in beginning.state]
     has_large = any(MARK in payload for payload in payloads)
@@ -182,7 +182,7 @@ class Attempt:
                 self._exchange.abort()
 
     def stored(self, effect: Stored) -> None:
-        """Entries of the run are in the journal: tell the SDK."""
+        """Notify the SDK that entries of the run are stored in the journal."""
         session, sender = self._session, self._sender
         if session is None or sender is None:
             return
@@ -213,7 +213,7 @@ class Attempt:
         return refusal or await self._listen(session, exchange)
 
     async def _open(self, begin: Callable[[], SessionBegin], sender: Sender) -> Session:
-        """Send the journal. It may be large, so no frame knows it afterwards: a handler may run for
+        """Send the journal, and keep no reference to it: it may be large, and a handler may run for
         days.
         """
         options = SessionOptions(message_bytes_max=self._services.options.message_size_limit_bytes)
@@ -243,17 +243,17 @@ class Attempt:
                 exchange.release()
                 return result
             assert data, "a stream that ends is an event"
-            del data  # the next may be long in coming
+            del data  # free it: the next read may wait for a long time
 
     async def _hear(
         self, session: Session, cutter: ValueCutter, data: bytes
     ) -> AttemptResult | None:
-        """Report what the bytes say; empty ones say that the stream has ended."""
+        """Decode bytes from the SDK and report them. Empty bytes mark the end of the stream."""
         if not data:
             return await self._act(session.receive(cutter.withheld) + session.stream_ended())
         for start in range(0, len(data), READ_BYTES_MAX):
             if start:
-                await asyncio.sleep(0)  # what is large gets several turns of the loop
+                await asyncio.sleep(0)  # spread large input over several turns of the loop
             for part in cutter.receive(data[start : start + READ_BYTES_MAX]):
                 if isinstance(part, Piece):
                     await self._reporter.write_piece(part)
@@ -347,7 +347,7 @@ class Attempt:
         return handler.inactivity_timeout_ms / 1000
 
     def _look(self) -> None:
-        """One timer for the whole attempt, set anew only when it goes off: activity is cheap."""
+        """Check the timeouts. The one timer is set again only when it fires, to save work."""
         session, exchange, sender = self._session, self._exchange, self._sender
         if session is None or exchange is None or sender is None:
             return

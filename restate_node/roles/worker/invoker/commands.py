@@ -37,8 +37,8 @@ class CommandRefused(Exception):
 
 
 def check(kind: int, handler: ResolvedHandler) -> None:
-    """Raises Refused if this kind of handler may not use the command. Most SDKs prevent that, but
-    not all languages can enforce it.
+    """Raises CommandRefused if this kind of handler may not use the command. Most SDKs prevent
+    that, but not all languages can enforce it.
     """
     if misuse := _misuse(kind, handler.kind):
         text = f"{handler.service}/{handler.handler} {misuse}"
@@ -64,7 +64,7 @@ def checked_scope(meaning: Meaning, cluster_format: int) -> str | None:
 
 
 def look_up(call: Call, schema: Schema, defaults: HandlerDefaults, rng: Random) -> Callee:
-    """Raises Refused."""
+    """Look up the target of a call in the schema. Raises CommandRefused."""
     resolved = schema.handler(call.service, call.handler, defaults)
     if resolved is None:
         text = f"{call.service}/{call.handler} is called, and was not found: register a deployment"

@@ -1,4 +1,4 @@
-"""What the runs of a worker share: how services are reached, what is registered, what holds."""
+"""What the runs of a worker share: the transport to services, the registry, and the options."""
 
 from __future__ import annotations
 

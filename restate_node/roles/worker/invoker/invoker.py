@@ -31,7 +31,7 @@ logger = structlog.get_logger(__name__)
 
 
 class Invoker:
-    """One term's runs."""
+    """The runs of one leadership term."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Invoker:
             found = running(self._store, found[-1])
 
     def close(self) -> None:
-        """Stop all runs; the tables know how far they got."""
+        """Stop all runs. Their progress is stored in the tables."""
         self._closed = True
         self._waiting.clear()
         for task in self._running.values():
@@ -77,15 +77,15 @@ class Invoker:
 
     @property
     def queued_count(self) -> int:
-        """Runs that wait for their turn."""
+        """The number of runs that wait for their turn."""
         return len(self._waiting)
 
     def find(self, invocation: RawInvocationId) -> InvocationRun | None:
-        """For introspection."""
+        """The run of an invocation, for introspection."""
         return self._runs.get(invocation)
 
     def begun(self) -> list[InvocationRun]:
-        """All that have a task; the others wait for their turn."""
+        """The runs that have a task. The others wait for their turn."""
         return [self._runs[invocation] for invocation in self._running if invocation in self._runs]
 
     def queued(self) -> list[tuple[str, int]]:

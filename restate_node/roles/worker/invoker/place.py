@@ -42,7 +42,7 @@ _UNAVAILABLE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)
 
 @dataclass(frozen=True, slots=True)
 class AttemptPlace:
-    """Where an attempt goes, and what holds for it."""
+    """The destination of an attempt, and the options that apply to it."""
 
     deployment: Deployment
     handler: ResolvedHandler
@@ -61,11 +61,11 @@ class AttemptPlace:
 
     @property
     def content_type(self) -> str:
-        """Of the request, and of an answer that is a conversation."""
+        """The content type of the request, and of a response that accepts it."""
         return f"{CONTENT_TYPE}{self.protocol_version}"
 
     def address(self) -> EndpointAddress:
-        """Of the deployment."""
+        """The address of the deployment."""
         deployment = self.deployment
         is_old = deployment.http_version is registered.HttpVersion.HTTP_11
         version = HttpVersion.HTTP_1_1 if is_old else HttpVersion.NEGOTIATED

@@ -141,7 +141,7 @@ class InvocationRun:
             self.queued = record.target.service, record.modified_at_ms
 
     async def drive(self) -> None:
-        """Until an end is reported. Cancellation-safe: the journal knows how far it got."""
+        """Retry until an end is reported. Cancellation-safe: the journal has the progress."""
         self.queued = None
         try:
             while True:
@@ -361,7 +361,7 @@ class InvocationRun:
         return True
 
     def _events(self, failure: AttemptFailure) -> tuple[JournalEvent, ...]:
-        """One event for failures of a kind in a row, not one for each."""
+        """The events to store. Consecutive failures of the same kind share one event."""
         last = self.last_failure
         is_same = last is not None and (last.code, last.message) == (failure.code, failure.message)
         if last is None and self.retry_count > 1:  # The last failure ended the run before this one.
@@ -401,7 +401,7 @@ class InvocationRun:
 
 
 def _shown(step: NextStep) -> str:
-    """What follows a failed attempt, in the words of the log."""
+    """Describe the step after a failed attempt, for the log."""
     match step:
         case RetryAfter(delay_ms):
             return f"retry in {delay_ms / 1000:.1f} s"
@@ -414,7 +414,7 @@ def _shown(step: NextStep) -> str:
 def _preloaded(
     store: TableReader, owner: StateOwner, keys: tuple[str, ...] | None
 ) -> Iterator[tuple[str, bytes]]:
-    """State under the keys, as far as there is any; None: all of it."""
+    """The existing state entries with these keys; all entries if `keys` is None."""
     if keys is None:
         yield from ((entry.name, entry.value) for entry in tables.state_of(store, owner))
         return

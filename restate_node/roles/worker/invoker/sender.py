@@ -61,7 +61,7 @@ class Sender:
             self._task.add_done_callback(self._ended)
 
     def finish(self) -> None:
-        """End the request behind all that was sent."""
+        """End the request after all pending frames."""
         self._is_finished = True
         if not self._is_busy:
             self._exchange.finish()

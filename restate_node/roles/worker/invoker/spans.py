@@ -33,7 +33,7 @@ BEGUN_MAX: Final = 1024
 
 
 class InvocationSpans:
-    """Of one term. Only a leader with a tracer has it."""
+    """Creates the spans of one term. Only a leader with a tracer has it."""
 
     def __init__(self, store: TableReader, services: Services, clock: Clock, rng: Random) -> None:
         assert services.tracer is not None
