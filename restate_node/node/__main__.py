@@ -53,7 +53,7 @@ def _print(output: str, warnings: Sequence[str]) -> int:
 
 
 def _run(loaded: LoadedConfig) -> int:
-    gc.disable()  # imports make much and drop little: a tenth of the start; the loop enables it
+    gc.disable()  # saves a tenth of the start: imports leave little garbage; the loop enables it
     logger = _begin_log(loaded)
     from restate_node.node.process import StartError, run_process
     from restate_node.runtime.real.loop import run

@@ -6,7 +6,7 @@
       └────┴───────────────────────────────────────────────────────┘
 
 Waiting is quiet, and endless without an `initialization-timeout`: a node that was started before
-its cluster is no error. Being refused is one: another cluster, another name, an id that is taken.
+its cluster is not an error. A refusal is: another cluster, another name, an id that is taken.
 """
 
 from __future__ import annotations

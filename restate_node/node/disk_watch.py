@@ -43,7 +43,7 @@ class DiskWatch:
         return f"the disk of this node is full: it takes new work when {needed} MiB are free"
 
     async def run(self) -> None:
-        """Until cancelled, which leaves the reserved file as it is."""
+        """Watch the disk until cancelled. Cancellation leaves the reserved file as it is."""
         while True:
             try:
                 self._look()

@@ -125,5 +125,5 @@ class MarkerOfMember:
 
 
 def binary_version() -> str:
-    """What this node tells others of itself: its release and the formats that it understands."""
+    """The version that this node reports: its release and the formats that it understands."""
     return told_version(__version__)

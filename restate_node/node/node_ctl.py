@@ -281,7 +281,7 @@ class NodeCtl:
     ) -> messages.TriggerCompactionResponse:
         """One database after the other: together they would starve the node's own work.
 
-        Cancellation-safe: what runs goes on to its end.
+        Cancellation-safe: a running compaction continues to its end.
         """
         if request.options.bottommost_level_compaction not in _BOTTOMMOST_SUPPORTED:
             raise invalid_argument(

@@ -36,7 +36,7 @@ class PortSecurity:
         self.certificates = None if is_off else Certificates(options.tls)
 
     def nodes_port(self) -> TlsPort | None:
-        """For the port of nodes and operators."""
+        """The TLS settings of the port for nodes and operators."""
         mode, certificates = self._tls.mode, self.certificates
         if certificates is None or mode is TlsMode.OFF:
             return None
@@ -48,7 +48,7 @@ class PortSecurity:
         )
 
     def clients_port(self, name: str) -> TlsPort | None:
-        """For `admin` or `ingress`."""
+        """The TLS settings of the port `admin` or `ingress`."""
         mode, certificates = self._modes[name], self.certificates
         if certificates is None or mode is TlsMode.OFF:
             return None
@@ -86,7 +86,7 @@ class PortSecurity:
         return is_admitted
 
     def calls(self) -> TlsCalls | None:
-        """For connections to other nodes."""
+        """The TLS settings for connections to other nodes."""
         certificates = self.certificates
         if certificates is None or self._tls.mode is TlsMode.OFF:
             return None

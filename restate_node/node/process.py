@@ -358,7 +358,7 @@ def _check_free(name: str, address: ListenAddress) -> None:
 
 
 def _sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
-    """Where programs on the same machine reach the ports; empty if the node listens on TCP only.
+    """The unix socket of each port. Empty if the node listens on TCP only.
 
     Below `<base-dir>/<node-name>`, or in a temporary directory if that path is too long for the
     kernel. A container with a read-only root may have none, so it is made only then.

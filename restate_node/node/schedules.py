@@ -14,7 +14,7 @@ from restate_node.types.schema import ResolvedHandler
 
 
 def schedule_control(node: Node, rng: random.Random) -> ScheduleControl:
-    """For a node that is ready."""
+    """Create the schedule control of a node that is ready."""
     assert node.calls is not None, "a node that is ready has them"
 
     def handler(service: str, name: str, argument: bytes) -> ResolvedHandler:

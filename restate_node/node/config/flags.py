@@ -1,8 +1,8 @@
 """The command line of `restate-node`.
 
-Flags are spelled as the keys that they override; values stay text, because the same parser reads
-them as reads files and variables. Nothing is printed here: what `--help` and `--version` have to
-say is handed back, so that loading a configuration has no effects.
+Flags are spelled as the keys that they override; values stay text, because one parser reads flags,
+files and variables. Nothing is printed here: the output of `--help` and `--version` is returned, so
+that loading a configuration has no effects.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ class LoadedConfig:
 
 @dataclass(frozen=True, slots=True)
 class _Sources:
-    """What was written where, by dotted kebab key, older names turned into those of today."""
+    """The values of each source by dotted kebab key. Older names are replaced by current ones."""
 
     path: str | None
     file: Mapping[str, Any]
@@ -159,7 +159,7 @@ def _read_toml(path: str, read_file: Callable[[str], str]) -> dict[str, Any]:
 
 
 def _renamed(values: Iterable[tuple[str, Any]]) -> dict[str, Any]:
-    """Values by the names of today; parts of one table are joined."""
+    """The values under their current names. Parts of one table are joined."""
     found: dict[str, Any] = {}
     for written, value in sorted(values, key=lambda item: restate_keys.precedence(item[0])):
         key, raw = restate_keys.renamed(written, value)

@@ -81,8 +81,8 @@ def _is_printable(text: str) -> bool:
 
 
 def follow_limits(options: NodeOptions, given: Container[str]) -> NodeOptions:
-    """Each limit that follows another one has its value, unless its own key is in `given`; then it
-    is bounded by it. None is above what a record can hold.
+    """A dependent limit takes the value of the limit that it follows. If its own key is in `given`,
+    that value is only its upper bound. No limit exceeds what a record can hold.
     """
     values = {key: value for key, _, value in walk(options)}
 

@@ -1,7 +1,7 @@
 """Options as TOML text: what `--dump-config` prints and what the example files contain.
 
-Every option stands in the text with its words, its kind and its default; one that is not set is
-commented out. Reading the text gives the same options again (tested).
+Every option appears with its description, kind and default; one that is not set is commented out.
+Reading the text gives the same options again (tested).
 """
 
 from __future__ import annotations

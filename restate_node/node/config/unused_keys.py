@@ -137,7 +137,7 @@ def matches(key: str, patterns: Iterable[str]) -> bool:
 
 
 def grouped(keys: Iterable[str], patterns: Iterable[str]) -> list[str]:
-    """The keys that match, in order; of several with one pattern, the pattern."""
+    """The matching keys, in order. Several keys that match one pattern appear as that pattern."""
     found: dict[str, list[str]] = {}
     for key in keys:
         pattern = next((one for one in patterns if fnmatchcase(key, one)), None)

@@ -1,4 +1,4 @@
-"""Values of a configuration: from what a file, a variable or a flag says, and back to TOML text.
+"""Parses configuration values from files, variables and flags, and renders them as TOML.
 
     "1s 500ms" | "PT1.5S" -> 1500    "32MiB" | "32Mi" -> 33554432    "32MB" | "32M" -> 32000000
     "2" | 2 | "{node: 2}" -> replication
@@ -127,7 +127,7 @@ def parse_duration(raw: object) -> int:
 
 
 def _of_loose_words(written: str) -> int:
-    """`30S 1M`, `1.5d`: what only this program reads."""
+    """Parse forms such as `30S 1M` and `1.5d`, which Restate does not accept."""
     duration_ms, position = 0.0, 0
     while position < len(written):
         part = _DURATION_PART.match(written, position)
@@ -143,7 +143,7 @@ def _of_loose_words(written: str) -> int:
 
 
 def parse_size(raw: object) -> int:
-    """Bytes."""
+    """Parse a size, and return it in bytes."""
     if isinstance(raw, int) and not isinstance(raw, bool):
         return raw
     found = _SIZE.fullmatch(raw) if isinstance(raw, str) else None
@@ -179,7 +179,7 @@ def join_address(host: str, port: int) -> str:
 
 
 def _parse_url(raw: object) -> str:
-    """With a scheme and a path, also where only `host:port` was written."""
+    """Return a URL with a scheme and a path, even if only `host:port` was given."""
     written = raw.strip() if isinstance(raw, str) else ""
     if written.startswith("unix:") and len(written) > len("unix:"):
         return written
