@@ -1,12 +1,12 @@
-"""Who may stay connected to a port that has a limited number of places.
+"""Decides which connections stay open on a port that has a limited number of places.
 
     take ─▶ idle ─── work ──▶ busy ─▶ leave
              ▲ └── rest ◀──────┘
              └ the first of these gives its place when all are taken
 
 A client that waits for a response never loses its connection, however long that takes. Clients that
-have said nothing, half a request, or nothing more, cannot keep others out. The clients of a pool
-expect that an idle connection ends, and open another one.
+are silent, idle, or have sent half a request cannot keep others out. The clients of a pool expect
+that an idle connection ends, and open another one.
 
 Driven by the servers in `runtime/real`.
 """
@@ -37,11 +37,11 @@ class ConnectionPlaces(Generic[Connection]):
 
     @property
     def is_crowded(self) -> bool:
-        """There are more connections than places, because none could give its own."""
+        """Whether there are more connections than places, because none could be closed."""
         return len(self) > self._places_max
 
     def take(self, connection: Connection) -> Connection | None:
-        """Let in a connection, which is idle. Returns the one that the caller closes for it."""
+        """Admit a new, idle connection. Returns the one that the caller must close for it."""
         longest = next(iter(self._idle), None) if len(self) >= self._places_max else None
         if longest is not None:
             self.leave(longest)

@@ -1,4 +1,4 @@
-"""Patience with a full disk: an operator may free space at any time, and the node then goes on."""
+"""Retries while the disk is full: an operator may free space at any time."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ FULL_PAUSE_S: Final = 1.0
 
 
 async def when_there_is_space(attempt: Callable[[], Result]) -> Result:
-    """The result of the first attempt that does not raise StoreFull. Raises what else it raises.
+    """Repeat the attempt while it raises StoreFull. Other exceptions propagate.
 
-    Cancelled between two attempts, nothing was done.
+    Cancellation between two attempts leaves nothing changed.
     """
     is_first = True
     while True:

@@ -4,8 +4,8 @@
               "body": "<base64>", "isBase64Encoded": true}
     answer   {"statusCode": 200, "headers": {…}, "body": "<base64>", "isBase64Encoded": true}
 
-SDKs read the first and write the second. A function is code of others: whatever it answers, the
-outcome is an answer or a BadAnswer with a text for people.
+SDKs read the request and write the answer. A function is foreign code, so any output must decode to
+an answer or raise BadAnswer with a readable message.
 
 Pure. Driven by `runtime.real.services.functions`.
 """
@@ -21,7 +21,7 @@ import msgspec
 
 
 class BadAnswer(Exception):
-    """It is no HTTP response in JSON; the message says why, in one line."""
+    """The answer is not an HTTP response in JSON. The message gives the reason in one line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +49,12 @@ class _Answer(msgspec.Struct):
 
 
 def encode_event(method: str, path: str, headers: Iterable[tuple[str, str]], body: bytes) -> bytes:
-    """The request as JSON. Of headers with one name the last counts: JSON has room for one."""
+    """The request as JSON. If a header is repeated, the last value wins: JSON holds only one."""
     return msgspec.json.encode(_Event(path, method, dict(headers), b64encode(body).decode()))
 
 
 def decode_answer(data: bytes) -> FunctionAnswer:
-    """Raises BadAnswer."""
+    """Decode the JSON that a function returned. Raises BadAnswer."""
     try:
         shape = msgspec.json.decode(data, type=_Answer)
         told = shape.body or ""

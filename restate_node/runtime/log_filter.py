@@ -1,4 +1,4 @@
-"""Which lines a log has: the directives of Restate's `log-filter` and of `RUST_LOG`.
+"""Selects log lines by the directives of Restate's `log-filter` and of `RUST_LOG`.
 
     info                              this level and above
     restate=debug                     of this node's own modules
@@ -47,7 +47,7 @@ _PARTS: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class LogFilter:
-    """The least level by the beginning of a logger's name; the empty one fits all."""
+    """The minimum level for each prefix of a logger's name. The empty prefix matches all."""
 
     levels: Mapping[str, int]
 
@@ -59,7 +59,7 @@ class LogFilter:
 
     @property
     def least(self) -> int:
-        """No logger shows anything below."""
+        """The lowest level that any logger shows."""
         return min(self.levels.values(), default=logging.ERROR)
 
 
@@ -88,6 +88,6 @@ def _is_name(name: str) -> bool:
 
 
 def _module(name: str) -> str:
-    """Our name for it. A module inside a part of Restate selects the whole part."""
+    """Map a name to our logger's. A module inside a part of Restate selects the whole part."""
     name = name.replace("::", ".")
     return _PARTS.get(name.partition(".")[0], name)

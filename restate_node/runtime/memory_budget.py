@@ -63,7 +63,7 @@ class MemoryBudget:
             raise
 
     def give_back(self, share: Share, size_bytes: int) -> None:
-        """Let others have it."""
+        """Return memory of a share to the budget."""
         self._taken_bytes -= size_bytes
         share.size_bytes -= size_bytes
         if not share.size_bytes and share is self._exempt:
@@ -110,7 +110,7 @@ class Share:
         """Stays true after a cancelled wait: then the caller knows that memory was missing."""
 
     async def hold(self, payload_bytes: int) -> None:
-        """Count this payload, all in all. Waits while others need the memory."""
+        """Hold memory for a payload of this total size. Waits while others need the memory."""
         if not self.hold_now(payload_bytes):
             self.is_waiting = True
             await self._budget.take(self, payload_bytes * COPIES - self.size_bytes)
@@ -118,7 +118,7 @@ class Share:
             self.payload_bytes = payload_bytes
 
     def hold_now(self, payload_bytes: int) -> bool:
-        """The same without waiting; False: nothing has changed."""
+        """Like `hold`, but returns False and changes nothing instead of waiting."""
         missing_bytes = payload_bytes * COPIES - self.size_bytes
         is_held = payload_bytes <= SMALL_BYTES or missing_bytes <= 0
         if is_held or self._budget.take_now(self, missing_bytes):
@@ -127,11 +127,11 @@ class Share:
         return False
 
     def reuse(self, payload_bytes: int) -> None:
-        """So much of the payload has left the memory. The share keeps the room for what follows."""
+        """Note that these bytes were freed. The share keeps their room for the next ones."""
         self.payload_bytes = max(0, self.payload_bytes - payload_bytes)
 
     def clear(self) -> None:
-        """The payload has left the memory, or will in a moment."""
+        """Release the share's memory: its payload is freed, or will be in a moment."""
         self.payload_bytes = 0
         if self.size_bytes:
             self._budget.give_back(self, self.size_bytes)

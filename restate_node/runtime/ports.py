@@ -2,8 +2,8 @@
 
 A node is decisions (`protocol/`) and thin drivers around them; whatever it wants from outside it
 asks through one of these ports. Each has exactly two implementations that pass the same contract
-suite: a real one under `runtime.real` and a simulated one under `sim`, where the same code meets
-crashes, lost frames and torn disks from a seed.
+suite: a real one under `runtime.real` and a simulated one under `runtime.simulated`, where the same
+code meets crashes, lost frames and torn disks from a seed.
 
     Clock       what time it is
     Transport   whole frames to and from other nodes, by address
@@ -103,8 +103,8 @@ class Transport(Protocol):
     """Connections to other nodes and from them."""
 
     async def resolve(self, address: str) -> tuple[str, ...]:
-        """All addresses that a name stands for now, in any order, each fit for `connect`; an
-        address that is no name stands for itself. Raises Unreachable for an unknown name.
+        """The current addresses of a name, in any order, each usable for `connect`. A numeric
+        address resolves to itself. Raises Unreachable for an unknown name.
         """
         ...
 
@@ -141,7 +141,7 @@ class StoreLocked(StoreError):
 
 
 class StoreDamaged(StoreError):
-    """Its files do not hold what was written to them."""
+    """The files of the store do not hold what was written to them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +246,7 @@ class KeyValueStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DiskSpace:
-    """Of the file system that holds a data directory."""
+    """The size and free space of the file system that holds a data directory."""
 
     free_bytes: int
     """What this process may still write."""
@@ -320,7 +320,7 @@ class Disk(Protocol):
         ...
 
     async def discard(self, path: str) -> None:
-        """`remove_tree`, off the loop: for what may be large. Waits for its end when cancelled."""
+        """`remove_tree` off the loop, for large trees. If cancelled, it first completes."""
         ...
 
     def rename(self, source: str, target: str) -> None:
@@ -369,12 +369,12 @@ class PreconditionFailed(ObjectStoreError):
 
 @dataclass(frozen=True, slots=True)
 class IfAbsent:
-    """Put only what does not exist yet."""
+    """Put only if the object does not exist yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class IfMatches:
-    """Put only over the content that this etag stands for."""
+    """Put only if the object still has this etag."""
 
     etag: str
 
@@ -389,7 +389,7 @@ PutCondition: TypeAlias = IfAbsent | IfMatches | Unconditional
 
 @dataclass(frozen=True, slots=True)
 class StoredObject:
-    """The content of an object, and the etag that stands for it."""
+    """The content of an object, and its etag."""
 
     content: bytes
     etag: str
@@ -404,7 +404,7 @@ class ListedObject:
 
 
 class ObjectStore(Protocol):
-    """Objects by key. A key is a path of `/`; one that leads nowhere is refused with ValueError.
+    """Objects by key. A key is a path with `/` as separator; an invalid one raises ValueError.
 
     Every method raises ObjectStoreUnavailable and ObjectStoreDenied. An object is seen whole or not
     at all, and what a completed write wrote is seen by every later read.
@@ -415,8 +415,8 @@ class ObjectStore(Protocol):
         ...
 
     async def download(self, key: str, write: Write) -> None:
-        """Hand on the content in order; raises ObjectMissing before the first piece, and what
-        `write` raises.
+        """Pass the content to `write`, in order. Raises ObjectMissing before the first piece, and
+        what `write` raises.
 
         The content may end early without an error: a caller that needs all of it must count the
         bytes.
@@ -431,9 +431,9 @@ class ObjectStore(Protocol):
         ...
 
     async def upload(self, key: str, pieces: Pieces) -> None:
-        """Write an object of any size in bounded memory. Until it returns, and if it fails, nothing
-        is seen of it. Raises what `pieces` raises; when it ends, however it does, no thread is at
-        them any more, and the caller closes them.
+        """Write an object of any size in bounded memory. It is invisible until the call returns,
+        and after a failure. Raises the exceptions of `pieces`. However the call ends, no thread
+        uses `pieces` afterwards, and the caller closes them.
         """
         ...
 
@@ -442,7 +442,7 @@ class ObjectStore(Protocol):
         ...
 
     def list_objects(self, prefix: str) -> AsyncGenerator[ListedObject]:
-        """Every object whose key starts so, by ascending key; fetched a page at a time."""
+        """Every object whose key has the prefix, by ascending key; fetched a page at a time."""
         ...
 
     async def close(self) -> None:

@@ -3,7 +3,7 @@
     x-restate-signature-scheme: v1          (or `unsigned`)
     x-restate-jwt-v1: <header>.<claims>.<signature>    each part base64url without padding
 
-The header names the public key as services are told it: `publickeyv1_` and the raw key in base58.
+The header names the public key as services configure it: `publickeyv1_` and the raw key in base58.
 The claims say for which path, for which object if there is one, and from when to when the token is
 good. The signature is Ed25519 over the first two parts with the dot between them.
 
@@ -40,7 +40,7 @@ class RequestSigner(Protocol):
 
 
 class Unsigned:
-    """A cluster without a key says so, and a service that insists on one can tell its user."""
+    """Marks requests as unsigned, so that a service that requires a key can report the reason."""
 
     def headers(self, path: str, key: str = "") -> Headers:
         return UNSIGNED
@@ -73,7 +73,7 @@ class Claims:
 
 
 def signed_token(key_name: str, claims: Claims, sign: Callable[[bytes], bytes]) -> str:
-    """A token, by the key of that name. It begins as long before now as it lasts after: clocks
+    """Sign a token with the named key. It is valid for as long before now as after, because clocks
     differ.
     """
     now_seconds, valid_seconds = claims.now_seconds, claims.valid_seconds

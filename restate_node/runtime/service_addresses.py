@@ -36,7 +36,7 @@ METADATA_ADDRESSES: Final = frozenset(
 IPV4_AT_THE_END: Final = tuple(
     ip_network(text)
     for text in (
-        "::/96",  # as it was written once
+        "::/96",  # IPv4-compatible, deprecated
         "::ffff:0:0/96",  # mapped
         "::ffff:0:0:0/96",  # translated
         "64:ff9b::/96",  # NAT64
@@ -74,7 +74,7 @@ class ServiceUri:
 
 
 def parse_service_uri(uri: str) -> ServiceUri:
-    """Raises ValueError with what to change."""
+    """Parse a URI. Raises ValueError with a message that says what to change."""
     try:
         parts = urlsplit(uri)
         port = parts.port
@@ -114,7 +114,7 @@ def is_forbidden(address: str) -> bool:
 
 
 def _ipv4_inside(number: IPv6Address) -> Iterator[IPv4Address]:
-    """What gateways and tunnels may take the address for."""
+    """The IPv4 addresses that gateways and tunnels may extract from this address."""
     if number.sixtofour is not None:
         yield number.sixtofour
     if number.teredo is not None:

@@ -66,7 +66,7 @@ class EndpointAddress:
 
 @dataclass(frozen=True, slots=True)
 class RequestHead:
-    """What is asked. `path` begins with `/` and is below the prefix of the address."""
+    """The head of a request. `path` begins with `/` and is below the prefix of the address."""
 
     method: str
     path: str
@@ -77,7 +77,7 @@ class RequestHead:
 
 @dataclass(frozen=True, slots=True)
 class ResponseHead:
-    """What is answered, before the body. Any status is an answer, not an error."""
+    """The head of a response. Any status is an answer, not an error."""
 
     status: int
     headers: Headers

@@ -179,7 +179,7 @@ async def task_group() -> AsyncGenerator[asyncio.TaskGroup]:
 
 
 def _prepare(stage: int, before_stage: Callable[[int], None]) -> None:
-    """A shutdown goes on, whatever fails on its way."""
+    """Call `before_stage`. The shutdown continues even if it fails."""
     try:
         before_stage(stage)
     except Exception:

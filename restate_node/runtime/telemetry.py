@@ -72,7 +72,7 @@ def configure(
 
 
 def log_uncaught_exceptions() -> None:
-    """Write them into the log of this process, instead of bare text to standard error."""
+    """Write uncaught exceptions to the log, instead of as bare text to standard error."""
     logger = structlog.get_logger("restate_node")
 
     def log(error: BaseException | None) -> None:
@@ -136,7 +136,7 @@ class _LineRenderer:
 
 
 def _shown(value: Any) -> str:
-    """On one line, and without escape sequences for the terminal: services write some of these."""
+    """The value on one line, without terminal escape sequences: services write some values."""
     text = str(value)
     if not text.isprintable():
         text = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

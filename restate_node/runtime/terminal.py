@@ -44,7 +44,7 @@ def visible(text: str) -> str:
 
 
 def print_any_text() -> None:
-    """Standard output and error take any text from now on, whatever their encoding lacks."""
+    """Make standard output and error accept characters that their encoding lacks."""
     codecs.register_error(_HANDLER, _plain)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
@@ -52,7 +52,7 @@ def print_any_text() -> None:
 
 
 def save_documents_as_utf8() -> None:
-    """Standard output is UTF-8 where no terminal shows it, as TOML must be in any locale."""
+    """Make standard output UTF-8 unless it is a terminal: TOML must be UTF-8 in any locale."""
     stream = sys.stdout
     if isinstance(stream, io.TextIOWrapper) and not stream.isatty():
         stream.reconfigure(encoding="utf-8")

@@ -22,7 +22,7 @@ Attributes: TypeAlias = Mapping[str, str | int]
 
 
 class Step(Enum):
-    """What a span stands for. The value begins its name."""
+    """The kind of a span. The value is the prefix of its name."""
 
     INGRESS = "ingress"
     START = "invocation-start"

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Watch(Generic[T]):
-    """Holds the newest value and wakes those who wait for a change."""
+    """Holds the newest value, and wakes the tasks that wait for a change."""
 
     __slots__ = ("_revision", "_value", "_waiters")
 
@@ -66,11 +66,11 @@ class Watch(Generic[T]):
         return len(self._waiters)
 
     def join(self, waiter: asyncio.Future[None]) -> None:
-        """Have it woken by the next change."""
+        """Register a waiter, which the next change wakes."""
         self._waiters[waiter] = None
 
     def leave(self, waiter: asyncio.Future[None]) -> None:
-        """It waits no more."""
+        """Unregister a waiter."""
         self._waiters.pop(waiter, None)
 
 

@@ -121,7 +121,7 @@ def open_session(profile: str | None) -> Session:
         return None
 
     session.register("needs-retry", on_answer)
-    # There is no other way in for credentials of our own kind.
+    # botocore has no public way to set custom credentials.
     session._credentials = credentials
     return session
 

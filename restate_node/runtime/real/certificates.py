@@ -110,7 +110,7 @@ class Certificates:
         options = self._options
         assert options.cert_file is not None, "checked with the configuration"
         try:
-            # An empty password, or a protected key would be asked for on the terminal.
+            # Pass an empty password, or a protected key would prompt on the terminal.
             context.load_cert_chain(options.cert_file, options.key_file, password="")
         except OSError as error:
             raise CertificateError(

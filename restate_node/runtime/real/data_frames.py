@@ -20,7 +20,7 @@ _HEAD: Final = struct.Struct(">IBI")
 
 
 class DataFrameJoiner:
-    """For all bytes that the client of one connection sends."""
+    """Processes all bytes that the client of one connection sends."""
 
     def __init__(self) -> None:
         self._passing_bytes = PREFACE_BYTES
@@ -29,7 +29,7 @@ class DataFrameJoiner:
         """An incomplete head."""
 
     def feed(self, piece: bytes) -> bytes:
-        """Bytes with the same meaning."""
+        """Return the bytes with neighbouring DATA frames joined."""
         data, position = self._head + piece, self._passing_bytes
         parts = [data[:position]]
         while position + _HEAD.size <= len(data):

@@ -7,7 +7,7 @@ The port is shared with the control plane: the front listener reads the first by
 are the magic it hands the open connection over with what it has read
 (`DataPlane.accept_connection`).
 
-Where the speed comes from, since at 128 bytes a message costs more to carry than to make:
+A message of 128 bytes costs more to transport than to create. These choices make it fast:
 
     sending      frames of one turn of the loop are joined: one system call, no copy of large ones
     receiving    every complete frame of a read goes up in one call
@@ -221,8 +221,7 @@ class _Connection(asyncio.Protocol):
             return
         frames, position = self._split(data)
         if position < len(data):
-            # A copy of the tail: a slice of nothing but the tail, so that a read is not kept for 3
-            # bytes.
+            # Copy only the incomplete tail, so that 3 bytes do not keep a whole read in memory.
             self._chunks.append(data[position:])
             self._chunks_bytes = len(data) - position
         if frames:

@@ -7,7 +7,7 @@ failure, and with it a promise.
     write_file("a/b")    a/.b.new ─ write ─ fsync ─ rename to a/b ─ fsync a/
 
 The directory is claimed with `flock`, which the kernel gives back when the process ends, however it
-ends. A file with a process id in it would have to be judged, and the judgement is sometimes wrong.
+ends. With a pid file, the node would have to guess whether it is stale, and could guess wrong.
 
 Paths are relative to the base. One that leads out of it is a bug of the caller and refused with
 ValueError; a symbolic link inside is the operator's choice and followed.
@@ -64,7 +64,7 @@ class RealDisk:
         self._stores: WeakValueDictionary[str, RocksStore] = WeakValueDictionary()
         with _mapped_errors(f"create data directory {base}"):
             make_directory(self._base)
-        with suppress(OSError):  # of a file system without permissions, or of another owner
+        with suppress(OSError):  # the file system has no permissions, or another user owns this
             self._base.chmod(0o700)
 
     def lock(self) -> None:
@@ -196,7 +196,7 @@ class RealDisk:
                 self.courtesy.wait(size_bytes)
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:
-        """Write beside, sync, rename; on threads. Raises StoreError, StoreFull."""
+        """Write a temporary file, sync and rename it, on threads. Raises StoreError, StoreFull."""
         place = self._place(path)
         beside = place.with_name(f".{place.name}.new")
         doing = f"write {path}"

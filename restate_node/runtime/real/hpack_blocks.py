@@ -29,7 +29,7 @@ def is_whole(block: bytes) -> bool:
 
 
 def _field_end(block: bytes, at: int, first: int) -> int:
-    """Raises IndexError if a number does not end."""
+    """The position after a header field. Raises IndexError if a number is incomplete."""
     if first & 0x80:
         return _number(block, at, 0x7F)[1]
     if first & 0x60 == 0x20:  # another size of the table of headers

@@ -110,7 +110,7 @@ class RequestReader:
     def feed(self, data: bytes) -> list[Event]:
         """The events that `data` completes."""
         if self._held:
-            # Only the last bytes can be part of an end that was not there before.
+            # Of the bytes searched before, only the last two can be part of the terminator.
             searched = max(0, len(self._held) - 2)
             self._held += data
             if self._read == self._read_head and not _BLANK_LINE.search(self._held, searched):

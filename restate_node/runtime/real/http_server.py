@@ -166,7 +166,7 @@ class HttpServer:
         return self._front.bound
 
     def traffic(self) -> Traffic:
-        """Since the start."""
+        """The traffic since the server started."""
         opened = self._front.handed_over_count
         still_open = len(self._http1.connections) + len(self._http2)
         return Traffic(opened, opened - still_open, self._bounded.refused_count)

@@ -26,7 +26,7 @@ def keep_alive(connected: socket.socket, interval_ms: int, timeout_ms: int) -> N
 
 
 def limit_unacknowledged(connected: socket.socket, limit_ms: int) -> None:
-    """End a connection whose peer takes nothing for so long of what is sent.
+    """End a connection if its peer acknowledges no sent data for this long.
 
     While something is on its way, the kernel sends no probes. Without this limit it repeats the
     data, with pauses of up to two minutes, for a quarter of an hour.

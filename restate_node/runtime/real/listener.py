@@ -104,7 +104,7 @@ class Listener:
             try:
                 connection, _ = listening.accept()
             except OSError as error:
-                # None waits, or the one that did has gone, unless this machine has no more room.
+                # No connection is waiting (any more), unless the machine is out of resources.
                 if error.errno in OUT_OF_ROOM:
                     self._wait_a_little(error)
                 return

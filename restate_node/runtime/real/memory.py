@@ -30,7 +30,7 @@ LOOK_S: Final = 5.0
 
 
 def share_heaps() -> None:
-    """All threads that start from now on share this few heaps."""
+    """Limit the number of heaps that threads started from now on share."""
     _set(M_ARENA_MAX, HEAPS_MAX)
 
 

@@ -20,7 +20,7 @@ UNKNOWN_BYTES: Final = 4 * 1024**3
 
 
 def free_memory_bytes() -> int:
-    """As of now."""
+    """The memory that this process may still take now."""
     taken_bytes = resident_bytes()
     limits = [_machine_bytes() - taken_bytes]
     limits += [limit - taken_bytes for limit in control_group_limits()]
@@ -62,7 +62,7 @@ def _address_space_bytes() -> int | None:
 
 
 def _text(path: Path) -> str:
-    """Empty where there is no such file."""
+    """The content of a file; empty if it does not exist."""
     try:
         return os.fsdecode(path.read_bytes())
     except OSError:

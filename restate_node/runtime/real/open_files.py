@@ -15,7 +15,7 @@ ENOUGH: Final = 1024 * 1024
 
 
 def raise_open_files() -> None:
-    """Allow as many as the system lets this process have."""
+    """Raise the limit of open files as far as the system allows."""
     if sys.platform == "win32":
         return
     import resource

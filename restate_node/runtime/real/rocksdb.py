@@ -94,7 +94,7 @@ MARK_AFTER_S = 1.0
 
 
 def store_error(error: Exception, doing: str) -> StoreError:
-    """rocksdict raises plain `Exception`s: tell them apart by RocksDB's words."""
+    """Map an error to the port's by its message: rocksdict raises only plain `Exception`s."""
     text = str(error)
     match text:
         case _ if any(words in text for words in NO_SPACE):
@@ -119,7 +119,7 @@ class _Family:
     empty: EmptyRanges = field(default_factory=EmptyRanges)
 
     def close(self) -> None:
-        """Drop the handles. Errors of this store may still be known somewhere, and refer to it."""
+        """Drop the handles explicitly: a retained exception may still refer to this object."""
         del self.column, self.rows
 
 
@@ -301,7 +301,7 @@ class RocksStore:
         return self._group_commit.join_round()
 
     def _mark_synced(self) -> None:
-        """Sync the next mark behind all that was synced, then promise it."""
+        """Write and sync the next mark after all synced writes, then record it in the file."""
         assert self._mark is not None
         self._marking = None
         if self._group_commit.failure is not None:
@@ -377,7 +377,7 @@ class RocksStore:
         await self._in_thread(lambda: self._make_checkpoint(directory))
 
     async def close(self) -> None:
-        """Sync what has a log, release files and lock. Idempotent; goes on when cancelled."""
+        """Sync the log, if any; release files and lock. Idempotent; continues if cancelled."""
         if self._closing is None:
             self._closing = asyncio.ensure_future(self._close())
         await asyncio.shield(self._closing)
@@ -579,6 +579,6 @@ def _rows(
         if len(found) >= rows_max or size_bytes >= bytes_max:  # the next may be a large one
             break
         advance()
-    # An iterator that met damage is simply no longer valid; only its status tells.
+    # An iterator that hits damage just becomes invalid. Only its status has the error.
     rows.status()
     return found

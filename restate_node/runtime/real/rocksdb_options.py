@@ -153,8 +153,8 @@ def _bound_files(tuned: Options, options: StoreOptions) -> None:
 
 
 def _compact_seldom(tuned: Options) -> None:
-    """What is appended is mostly trimmed before it would be worth sorting: merging it at once would
-    write everything twice, on the disk that appends are waiting for.
+    """Most appended rows are trimmed before sorting them pays off. Early merges would write
+    everything twice, on the disk that appends are waiting for.
     """
     tuned.set_level_zero_file_num_compaction_trigger(LOG_FILES_BEFORE_COMPACTION)
     tuned.set_level_zero_slowdown_writes_trigger(LOG_FILES_BEFORE_COMPACTION * 3)

@@ -1,4 +1,4 @@
-"""Work on a thread that always ends before its caller goes on, even a cancelled one."""
+"""Runs work on a thread. The caller always waits for its end, even if it is cancelled."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ class TlsPort:
     """For clients that are refused for speaking plaintext."""
 
     async def context_for(self, connection: socket.socket) -> ssl.SSLContext | None:
-        """None for plaintext; raises PlaintextRefused. Waits until the client says something."""
+        """Wait for the client's first byte. None for plaintext; raises PlaintextRefused."""
         first = await _first_byte(connection)
         if first and first[0] == TLS_RECORD:
             return self.context()
@@ -51,7 +51,7 @@ class TlsPort:
         return None
 
     def is_allowed(self, transport: asyncio.BaseTransport) -> bool:
-        """Whether a connection may go on, by the names in the client's certificate."""
+        """Whether the names in the client's certificate are allowed."""
         if self.are_allowed is None or transport.get_extra_info("ssl_object") is None:
             return True
         return self.are_allowed(certificate_names(transport))
@@ -67,7 +67,7 @@ class TlsCalls:
     are_allowed: AreAllowed
 
     def check(self, transport: asyncio.BaseTransport) -> None:
-        """Raises Unreachable for a node with other names than it should have."""
+        """Raise Unreachable if the names in the peer's certificate are not allowed."""
         names = certificate_names(transport)
         if not self.are_allowed(names):
             transport.close()
@@ -88,7 +88,7 @@ def _names(certificate: Mapping[str, Any]) -> Iterator[str]:
 
 
 async def _first_byte(connection: socket.socket) -> bytes:
-    """Leaves it where it is. Empty when the client has closed."""
+    """Peek at the first byte. Empty if the client has closed the connection."""
     loop = asyncio.get_running_loop()
     while True:
         try:

@@ -1,4 +1,4 @@
-"""Listening on a unix socket: the path is checked, and what a process that died left is removed."""
+"""Listens on a unix socket, after checking the path and removing the socket of a dead process."""
 
 from __future__ import annotations
 

@@ -160,7 +160,7 @@ class SimConnection:
         self.context.soon(self._hand_over, self.me.incarnation)
 
     def _hand_over(self) -> None:
-        """Runs as part of the receiving process: all that has arrived, in one call."""
+        """Deliver all arrived frames in one call. Runs as part of the receiving process."""
         if self.receiver is None:
             return
         frames: list[bytes] = []
@@ -239,7 +239,7 @@ class Pipe:
         return not self._segments
 
     def add(self, segment: Segment, extra_seconds: float = 0.0) -> None:
-        """Send a segment on its way, behind all that are on it."""
+        """Send a segment after all others that are in flight."""
         context, source = self._source.context, self._source
         link = context.links.link(source.me.host, source.twin.me.host)
         size = segment.size if isinstance(segment, Data) else 0
@@ -254,7 +254,7 @@ class Pipe:
             source.break_off("connection reset by peer")
 
     def truncate(self) -> None:
-        """The connection broke: of what is in flight only a prefix will arrive."""
+        """Break the pipe: only a prefix of the segments in flight will arrive."""
         kept = self._source.context.randomness.randint(0, len(self._segments))
         while len(self._segments) > kept:
             self._segments.pop()

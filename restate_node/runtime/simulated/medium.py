@@ -116,7 +116,7 @@ class SimMedium:
                 self.released(path, image)
 
     def released(self, path: str, image: StoreImage) -> None:
-        """A handle is gone, by a crash or by `close`; of what is pending a prefix survives."""
+        """Release a handle after a crash or `close`. A prefix of the pending batches survives."""
         pending = len(image.pending)
         survivors = self._randomness.randint(0, pending) if image.write_ahead_log else 0
         if pending:
@@ -136,8 +136,8 @@ class SimMedium:
         only: str | None = None,
         may: Callable[[bytes, bytes], bool] = lambda _key, _value: True,
     ) -> FlippedBit | None:
-        """Flip one bit of a value in a store below `prefix`, in that family only if one is given,
-        in a row that `may` be struck; None when there is none.
+        """Flip one bit of a value in a store below `prefix`. `only` restricts the family, and `may`
+        the rows. Returns None if no row qualifies.
         """
         filled = [
             (path, family, rows)
@@ -216,7 +216,7 @@ class SimMedium:
         self.trace(f"checkpoint {path}: {len(content)} bytes")
 
     def image_at(self, path: str, options: StoreOptions) -> StoreImage:
-        """The store there: known, or from a checkpoint that was moved there, or new."""
+        """The store at a path: an existing one, one from a checkpoint moved there, or a new one."""
         image = self.stores.get(path)
         if image is None:
             image = StoreImage(options.write_ahead_log)

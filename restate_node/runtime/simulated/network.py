@@ -175,7 +175,7 @@ class SimNetwork:
         self.context.later(self.context.options.keepalive_seconds, callback)
 
     def _expire(self, cuts: dict[Path, int]) -> None:
-        """Break what was cut off all the time since a keep-alive interval ago."""
+        """Break the connections that have been cut for a whole keep-alive interval."""
         now = self.links.cuts()
         lasting = {path for path, number in cuts.items() if now.get(path) == number}
         for side in self._open_sides():

@@ -1,4 +1,4 @@
-"""What the connections of a simulated network share: time, dice, links, and a trace.
+"""What the connections of a simulated network share: time, randomness, links, and a trace.
 
 Timers of the network belong to the world, and callbacks that enter a process run in its context.
 """

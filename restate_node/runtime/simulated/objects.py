@@ -104,7 +104,7 @@ class SimBucket:
         return min(self._options.request_seconds_max, self._randomness.expovariate(1 / mean))
 
     def write(self, key: str, content: bytes) -> None:
-        """An object is there, whole, from now on."""
+        """Store a whole object atomically."""
         self.objects[key] = content
         if self.on_written is not None:
             self.on_written(key, content)
@@ -224,7 +224,7 @@ class SimObjects:
                 pass
 
     async def _arrive(self, request: str) -> None:
-        """The way to the bucket; returns at the instant at which the request takes effect."""
+        """Simulate the trip to the bucket. Returns when the request takes effect."""
         self._check_alive()
         self._bucket.requests += 1
         await asyncio.sleep(self._bucket.seconds())
@@ -234,7 +234,7 @@ class SimObjects:
             raise ObjectStoreUnavailable(f"{request}: 503 slow down; retry later")
 
     async def _answer(self, request: str) -> None:
-        """The way back."""
+        """Simulate the trip of the answer back to the caller."""
         await asyncio.sleep(self._bucket.seconds())
         if self._bucket.loses_answer():
             self._bucket.trace(f"answer lost {request}")
@@ -246,7 +246,7 @@ class SimObjects:
 
 
 def checked(key: str) -> str:
-    """The key; ValueError if it leads nowhere, as the real stores say it."""
+    """Return the key. Raises ValueError for an invalid one, as the real stores do."""
     if not key or any(part in ("", ".", "..") for part in key.split("/")):
         raise ValueError(f"{key!r} is not the key of an object")
     return key

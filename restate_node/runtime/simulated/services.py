@@ -117,7 +117,7 @@ class _Pipe:
             self._pump()
 
     def fail(self, error: ServiceError) -> None:
-        """Let the receiver know, behind what is under way; nothing can be sent after it."""
+        """Deliver an error after the data in flight. Nothing can be sent after it."""
         if not self.is_closed:
             self.is_closed = True
             self._unsent.clear()
@@ -319,12 +319,12 @@ class SimServices:
         self._world = Context()
 
     def serve(self, uri: str, service: Service) -> None:
-        """Listen at an address, in place of what did before."""
+        """Listen at an address, replacing any earlier service there."""
         self._services[uri] = service
         self._known.add(uri)
 
     def stop(self, uri: str) -> None:
-        """Listen no longer, and break what runs there."""
+        """Stop listening at an address, and break its running exchanges."""
         self._services.pop(uri, None)
         for exchange, (where, _) in list(self._exchanges.items()):
             if where == uri:
@@ -349,7 +349,7 @@ class SimServices:
     # ------------------------------------------------------------ for the port
 
     def is_known(self, uri: str) -> bool:
-        """Something is served there, or was."""
+        """Whether a service listens at this address, or did earlier."""
         return uri in self._known
 
     def is_listening(self, uri: str) -> bool:

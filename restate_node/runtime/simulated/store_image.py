@@ -131,7 +131,7 @@ class StoreImage:
         assert self.size_bytes >= 0
 
     def harden(self, written: int) -> int:
-        """Batches up to number `written` are durable; returns how many became so."""
+        """Mark the batches up to number `written` as durable. Returns how many were pending."""
         count = max(0, len(self.pending) - (self.written - written))
         for _ in range(count):
             self.synced.append(self.pending.popleft())

@@ -1,7 +1,7 @@
 """`ObjectStore` over a directory that several processes may share: `file:///mnt/snapshots`.
 
-An object is a file, so that a repository can be copied with the tools of every system. What a
-bucket promises, a directory must be made to do:
+An object is a file, so that a repository can be copied with the tools of every system. This module
+gives a directory the guarantees of a bucket:
 
     whole or not at all     written to .uploads/, synced, renamed to its place, directory synced
     conditional put         under `flock` of .lock: read, compare, rename
@@ -17,9 +17,9 @@ The etag is the SHA-256 of the content: it survives copying, and two writers of 
 Refused: keys that lead out of the directory, by `..`, by symbolic links, or into `.uploads`. The
 directory itself must exist: a repository that is not mounted must not be mistaken for an empty one.
 
-File-system calls block, so they run on threads of this store. What a turn of a thread moves goes
-from the source's file to ours, or from ours to the target's, without the loop: each crossing costs
-it, and the threads wait for it. Driven by its callers alone.
+File-system calls block, so they run on threads of this store. A thread copies data directly between
+our file and the source or target. Passing it through the loop would cost the loop time, and make
+the threads wait. Only its callers drive this store.
 """
 
 from __future__ import annotations

@@ -4,11 +4,11 @@
     upload                    parts of `PART_BYTES`; one part alone is a plain put
     download                  one request; when it breaks off, the rest is asked for by range
 
-Requests that fail for a passing reason are made again, with pauses that grow and that dice spread,
-as `worker.snapshots.object-store-retry-policy` says. A conditional put that is made again can meet
-its own first success: it then raises PreconditionFailed, and the caller reads what is there.
+Transient failures are retried with backoff and jitter, as
+`worker.snapshots.object-store-retry-policy` says. A conditional put that is retried can meet its
+own first success: it then raises PreconditionFailed, and the caller reads what is there.
 
-Nodes keep from overwriting each other's objects by conditional puts. A service that ignores the
+Conditional puts keep nodes from overwriting each other's objects. A service that ignores the
 condition answers 200 all the same. With `verify_conditions` the first put that succeeds is made
 once more, on the condition that there is no such object; if that succeeds, too, no later one is
 tried.
@@ -96,7 +96,7 @@ class S3Objects:
         self._honours_conditions = None if verify_conditions else True
         """Whether the service honours conditions. None while that is unknown."""
         self._parts = asyncio.Semaphore(PARTS_MAX)
-        # Our own: files that are read or written slowly must not keep others' threads.
+        # A separate pool, so that slow files do not block the threads of other components.
         self._threads = ThreadPoolExecutor(THREADS_MAX, "s3-files")
 
     async def get(self, key: str) -> StoredObject | None:
@@ -143,7 +143,7 @@ class S3Objects:
         return etag
 
     async def _check_conditions(self, key: str, content: bytes) -> None:
-        """Called when the object is there."""
+        """Verify that the service honours conditions. The object must exist."""
         try:
             await self._put(key, io.BytesIO(content), IfAbsent())
         except PreconditionFailed:
@@ -239,15 +239,15 @@ class S3Objects:
             etags = await self._send_parts(doing, place, source)
             await self._complete(doing, place, etags, source.size_bytes)
         except BaseException:
-            # Cancelled once already: this wait is short, and parts that stay are paid for.
+            # Abort even if cancelled: the wait is short, and leftover parts cost money.
             await self._abort(doing, place)
             raise
 
     async def _send_parts(
         self, doing: str, place: dict[str, Any], source: _PartSource
     ) -> dict[int, str]:
-        """Each part holds its right to memory from its gathering until the service has it. No
-        frame but that of its task knows it, or it would stay for as long as the upload.
+        """Each part holds a memory permit from its gathering until the service has it. Only its
+        task refers to it; otherwise it would stay in memory for the whole upload.
         """
         etags: dict[int, str] = {}
 
@@ -288,9 +288,7 @@ class S3Objects:
         etags[number] = await self._request(doing, call)
 
     async def _next_part(self, source: _PartSource) -> None:
-        """Gather the next part, and with it the right to keep it in memory, which is the caller's
-        now.
-        """
+        """Acquire a memory permit and gather the next part. The caller then owns the permit."""
         await self._parts.acquire()
         try:
             await finish_in_thread(source.gather, self._threads)
@@ -366,7 +364,7 @@ class _PartSource:
         return not self._part.getbuffer().nbytes
 
     def gather(self) -> None:
-        """The next part; one before the end is full, and the last may be empty."""
+        """Gather the next part. All parts but the last are full; the last may be empty."""
         room = PART_BYTES
         while room and not self.ended:
             piece = self._left or next(self._pieces, None)
@@ -442,7 +440,7 @@ class _Reading:
 
 
 def _field(answer: dict[str, Any], name: str) -> Any:
-    """Services that are almost like S3, and proxies with a page of their own, leave some out."""
+    """Read a field of a response. S3-like services and pages of proxies may omit it."""
     if name not in answer:
         raise ObjectStoreDenied(
             f"the service answered without {name}: check that worker.snapshots.aws-endpoint-url "
@@ -464,8 +462,8 @@ def _condition_fields(condition: PutCondition) -> dict[str, str]:
 def _body_fields(content: io.BytesIO) -> dict[str, Any]:
     """Called on the client's thread: hashing takes its time, and gives up the interpreter's lock.
 
-    A stream, for aiohttp sends bytes of this size in one breath; one that was written to, not made
-    of bytes, for it would copy these. The library leaves it open.
+    The body is a stream, because aiohttp would send plain bytes without yielding. It is filled by
+    writes: a stream created from bytes would copy them. The library leaves it open.
     """
     content.seek(0)
     digest = hashlib.md5(content.getbuffer(), usedforsecurity=False).digest()

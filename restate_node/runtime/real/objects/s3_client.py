@@ -71,7 +71,7 @@ class S3Client:
             connect_timeout=CONNECT_SECONDS_MAX,
             read_timeout=SILENCE_SECONDS_MAX,
             max_pool_connections=CONNECTIONS_MAX,
-            # We retry ourselves, with dice that a seed decides.
+            # We retry ourselves, with seeded jitter.
             retries={"total_max_attempts": 1},
             # Other services often know neither host names per bucket nor the newest checksums;
             # bodies are protected by Content-MD5, files by their SHA-256.

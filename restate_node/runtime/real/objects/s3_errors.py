@@ -1,4 +1,4 @@
-"""What an S3 service answers, as the errors of the port.
+"""Maps the errors of an S3 service to the errors of the port.
 
 404 of a key                              ObjectMissing, or PreconditionFailed for If-Match
 412                                       PreconditionFailed

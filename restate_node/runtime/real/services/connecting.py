@@ -1,9 +1,9 @@
 """From an address to an open connection: resolve, refuse what the guard forbids, connect, TLS.
 
-Where there is a proxy, it is connected to, and resolves the name itself.
+If there is a proxy, the node connects to it, and the proxy resolves the name.
 
-One time limit holds for all of it. Every way to fail becomes `ServiceUnreachable`: nothing was sent
-yet, whatever it was.
+One timeout covers all steps. Every failure becomes `ServiceUnreachable`, because no request was
+sent yet.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Address = tuple[int, str]
 
 
 class _Chooser(asyncio.Protocol):
-    """Which HTTP it is, is known when TLS is through; then the connection takes over."""
+    """Chooses the HTTP version after the TLS handshake, then hands over to the connection."""
 
     def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolSide) -> None:
         self._peer = peer

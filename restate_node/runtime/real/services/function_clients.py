@@ -64,7 +64,7 @@ class _Opened:
 
 @dataclass(slots=True)
 class LambdaClients:
-    """See the module."""
+    """A bounded cache of clients, by region and role."""
 
     options: LambdaOptions
     _opened: dict[Place, _Opened] = field(init=False, default_factory=dict[Place, _Opened])
@@ -141,7 +141,7 @@ class LambdaClients:
         assumed: Any = AioSession()
         # Descriptions of services are megabytes: read once.
         assumed.register_component("data_loader", own.get_component("data_loader"))
-        # There is no other way in for credentials that expire.
+        # botocore has no public way to set credentials that expire.
         assumed._credentials = credentials.AioDeferredRefreshableCredentials(
             fetcher.fetch_credentials, "assume-role"
         )

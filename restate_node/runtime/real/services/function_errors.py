@@ -1,4 +1,4 @@
-"""What AWS answers instead of a function, as the errors of the port.
+"""Maps the errors of AWS Lambda itself to the errors of the port.
 
 throttled, no answer          busy or closed: asked again, it may do better
 just published, starting      busy (AWS says 409 or 408)
@@ -72,7 +72,7 @@ def mapped(error: Exception, address: EndpointAddress) -> ServiceError:
         return ServiceUnreachable(address, FailureCause.DENIED, f"{detail}; {advice}")
     if name in _UNSENT:
         return ServiceUnreachable(address, _UNSENT[name], detail)
-    if isinstance(error, ValueError):  # so the library says that a URL is none
+    if isinstance(error, ValueError):  # the library's error for an invalid URL
         return ServiceUnreachable(address, FailureCause.BAD_ADDRESS, detail)
     if isinstance(error, asyncio.TimeoutError) or name == "ReadTimeoutError":
         return ExchangeBroken(address, FailureCause.TIMEOUT, f"no answer of AWS Lambda: {detail}")

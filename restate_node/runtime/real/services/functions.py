@@ -7,7 +7,7 @@ A request is sent whole and so is a response: the service is one that answers re
 Nothing is repeated here. A function cannot be told to stop: `abort` only forgets it.
 
 AWS limits what goes in and out to 6 MiB of JSON, in which bodies are base64: 4.5 MiB. A function
-that unpacks zstd gets large requests packed, and may pack its responses.
+that accepts zstd gets large requests compressed, and may compress its responses.
 
 Invariants
     1. A call holds one request and one response, each with at most BODY_BYTES_MAX.
@@ -70,7 +70,7 @@ class FunctionTarget:
 
 
 class LambdaTransport:
-    """See the module."""
+    """Calls a function on AWS Lambda for each exchange."""
 
     def __init__(
         self,
@@ -195,11 +195,11 @@ class FunctionCall:
 
     @property
     def backlog_bytes(self) -> int:
-        """Nothing flows before the end; `send` bounds what is kept."""
+        """There is no backlog: nothing is sent before the end, and `send` bounds the buffer."""
         return 0
 
     async def drained(self) -> None:
-        """At once: see `backlog_bytes`."""
+        """Returns at once, because there is no backlog."""
 
     def finish(self) -> None:
         if self._started.is_set():
@@ -240,7 +240,7 @@ class FunctionCall:
             self._outcome.cancel()
 
     async def _answer(self) -> FunctionAnswer:
-        """Cancellation-safe: the outcome is waited for, not awaited."""
+        """Wait for the answer. Cancelling this wait does not cancel the call."""
         await self._started.wait()
         if self._error is None and self._outcome is not None:
             await asyncio.wait([self._outcome])

@@ -8,10 +8,10 @@ A service that closes an idle connection may do so just when the next request le
 counts as not seen, and is repeated on another connection. The header `Keep-Alive` tells how long a
 service waits; the connection is closed before that.
 
-What is received ahead of `receive` stops the reading of the socket at the size of a stream's
-window. Giving up an exchange closes the connection: HTTP/1.1 has no other way.
+Reading from the socket pauses when the unread bytes reach the size of a stream's window. Aborting
+an exchange closes the connection: HTTP/1.1 has no other way.
 
-Driven by the event loop; `service_pool` is the only user.
+Driven by the event loop; `pool` is the only user.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ class Http1Connection(asyncio.Protocol):
         return int(self._transport is not None and self._stream is None)
 
     async def ready(self) -> None:
-        """It may be used as soon as it is open."""
+        """Returns at once: the connection is usable as soon as it is open."""
         if self._transport is None:
             raise self.peer.unreachable(FailureCause.CLOSED, "the service closed the connection")
 
@@ -159,13 +159,13 @@ class Http1Connection(asyncio.Protocol):
         return self._transport.get_write_buffer_size()
 
     def cancel(self, stream: Http1Stream) -> None:
-        """Close the connection, unless the exchange is through."""
+        """Close the connection, unless the exchange is complete."""
         if self._stream is stream:
             detail = "the exchange was aborted"
             self._lost(self.peer.broken(FailureCause.ABORTED, detail), at_once=True)
 
     def taken(self, stream: Http1Stream) -> None:
-        """The caller took what there was: read on."""
+        """Resume reading, because the caller has taken the buffered bytes."""
         if self._reading_paused and self._stream is stream and self._transport is not None:
             self._reading_paused = False
             self._transport.resume_reading()
@@ -303,9 +303,9 @@ class Http1Connection(asyncio.Protocol):
     # ------------------------------------------------------------ ends
 
     def _through_perhaps(self) -> None:
-        """Both sides have finished: keep the connection for the next, if the service agrees.
+        """If both sides have finished, keep the connection for reuse, if the service agrees.
 
-        A service that answers before it has the whole request is left alone until it has.
+        If the service answers early, nothing happens until the whole request is sent.
         """
         stream = self._stream
         if stream is None or not (stream.is_over and self._request_sent):
@@ -319,7 +319,7 @@ class Http1Connection(asyncio.Protocol):
         self._pool.room_changed()
 
     def _free_socket(self, stream: Http1Stream) -> None:
-        """The stream keeps what was received; the socket is free for the next."""
+        """Free the socket for the next exchange. The stream keeps the bytes that it received."""
         if self._reading_paused and self._transport is not None:
             self._reading_paused = False
             self._transport.resume_reading()

@@ -105,7 +105,7 @@ class Http2Stream(ServiceStream):
             self._connection.cancel(self)
 
     def _must_wait(self) -> bool:
-        # The low mark, once above the high one, is judged by the connection when it sends.
+        # Above the high-water mark, the connection checks the low-water mark when it sends.
         return len(self.out) > self._connection.options.backlog_high_bytes
 
     def _taken(self, flow_bytes: int) -> None:
@@ -155,12 +155,12 @@ class Http2Connection(asyncio.Protocol):
 
     @property
     def is_asking(self) -> bool:
-        """A ping is under way."""
+        """Whether a ping is waiting for its answer."""
         return bool(self._ping_sent)
 
     async def ready(self) -> None:
-        """The peer's settings are here: it speaks HTTP/2 and takes streams. A server may begin with
-        a pause; no other connection is opened meanwhile.
+        """Wait for the peer's settings: they show that it speaks HTTP/2 and takes streams. A server
+        may begin with a pause; no other connection is opened meanwhile.
         """
         # Shielded, because a caller that goes away must not take the result from the connection.
         await asyncio.shield(self._ready)
@@ -179,7 +179,7 @@ class Http2Connection(asyncio.Protocol):
         number = self._client.open_stream(fields, has_no_body)
         stream = self._streams[number] = Http2Stream(self, number)
         stream.finished = has_no_body
-        # A connection that was idle may have died unheard.
+        # An idle connection may have died unnoticed.
         self._ping_after_silence()
         self._opened_count += 1
         if self._opened_count >= self.options.exchanges_per_connection_max:
@@ -209,7 +209,7 @@ class Http2Connection(asyncio.Protocol):
         stream.failed(self.peer.broken(FailureCause.ABORTED, "the exchange was aborted"))
 
     def give_back(self, stream: Http2Stream) -> None:
-        """Let the peer send as much again as was taken."""
+        """Extend the stream's window by the bytes that the caller has taken."""
         count, stream.uncredited_bytes = stream.uncredited_bytes, 0
         if stream.is_over or not self.is_open(stream):
             return
@@ -237,7 +237,7 @@ class Http2Connection(asyncio.Protocol):
             self._flush_soon()
 
     def _send_frame(self, stream: Http2Stream) -> int:
-        """One frame of a stream, and the stream back in its queue; the bytes sent."""
+        """Send one frame of a stream, and queue the stream again. Returns the bytes sent."""
         stream.is_queued = False
         if not self.is_open(stream):
             return 0
@@ -419,11 +419,11 @@ class Http2Connection(asyncio.Protocol):
     # ------------------------------------------------------------ ends
 
     def _violated(self, data: bytes, violation: Http2Violation) -> None:
-        """What the peer said makes no sense; a GOAWAY is ready for it."""
+        """Handle a protocol violation of the peer. A GOAWAY is ready to be sent."""
         detail = f"the service violated HTTP/2: {violation}"
         if not self._ready.done():
             detail = f"{USE_HTTP_1_1} (it answered {data[:16]!r})"
-        # Only the farewell may leave.
+        # Send nothing but the GOAWAY.
         self._sending.clear()
         self._flush()
         self._lost(self.peer.broken(FailureCause.PROTOCOL, " ".join(detail.split())))
@@ -481,7 +481,7 @@ class Http2Connection(asyncio.Protocol):
         self._tick = self._loop.call_later(wait_ms / 1000, self._judge)
 
     def _judge(self) -> None:
-        """Is the peer still there, and is the connection still needed?"""
+        """Check that the peer is alive and that the connection is still needed."""
         now, options = self._loop.time(), self.options
         if not self._streams and (now - self._idle_since) * 1000 >= options.idle_timeout_ms:
             self._lost(self.peer.broken(FailureCause.CLOSED, "connection was idle"))
@@ -495,7 +495,7 @@ class Http2Connection(asyncio.Protocol):
         self._tick_later()
 
     def _ping_after_silence(self) -> None:
-        """Ask whether the peer is there, unless it was heard lately or is being asked."""
+        """Ping the peer, unless it sent something recently or a ping is pending."""
         silent_ms = (self._loop.time() - self._last_heard) * 1000
         if not self._ping_sent and silent_ms >= self.options.keep_alive_interval_ms:
             self._ping()

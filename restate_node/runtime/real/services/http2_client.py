@@ -17,7 +17,7 @@ Invariants
     2. No frame above `FRAME_BYTES_MAX`, no head above `head_bytes_max`, is waited for.
     3. A stream that is over is forgotten; frames that come late for it change nothing.
 
-Driven by `service_http2`.
+Driven by `http2`.
 """
 
 # pyright: reportMissingTypeStubs=false
@@ -116,7 +116,7 @@ class Http2Violation(Exception):
 
 
 class _Stream:
-    """What either side may still send."""
+    """The windows of a stream, and which of its sides have finished."""
 
     __slots__ = ("ended", "finished", "has_head", "receive_window", "send_window")
 
@@ -169,7 +169,7 @@ class Http2Client:
         self._frame(FrameType.SETTINGS, 0, 0, b"".join(_SETTING.pack(*one) for one in settings))
 
     def open_stream(self, fields: list[tuple[str, str]], last: bool = False) -> int:
-        """Begin a request; the number of its stream. `last`: it has no body."""
+        """Begin a request, and return its stream number. `last`: it has no body."""
         number, self._next_stream = self._next_stream, self._next_stream + 2
         stream = _Stream(self._their_stream_window, self._stream_window)
         self._streams[number], stream.finished = stream, last
@@ -187,7 +187,7 @@ class Http2Client:
         return 0 if stream is None else min(stream.send_window, self._send_window)
 
     def send_data(self, number: int, data: bytes, last: bool) -> None:
-        """At most the window and one frame; `last`: nothing follows."""
+        """Send data that fits the window and one frame. `last` ends the request."""
         stream = self._streams.get(number)
         if stream is None:
             return
@@ -201,7 +201,7 @@ class Http2Client:
             del self._streams[number]
 
     def reset(self, number: int, code: ErrorCode) -> None:
-        """Give a stream up."""
+        """Reset a stream with this error code."""
         if self._streams.pop(number, None) is not None:
             self._frame(FrameType.RST_STREAM, 0, number, _U32.pack(code))
 
@@ -228,7 +228,7 @@ class Http2Client:
     # ------------------------------------------------------------ receiving
 
     def receive(self, data: bytes) -> list[Event]:
-        """What the bytes say, in their order; raises Http2Violation. Pieces may be of any size."""
+        """Decode bytes into events, in order. Pieces may have any size. Raises Http2Violation."""
         data = self._in + data if self._in else data
         events: list[Event] = []
         position = 0
@@ -300,7 +300,7 @@ class Http2Client:
             self._head_under_way = number, first_flags, block
 
     def _whole_head(self, flags: int, number: int, block: bytes, events: list[Event]) -> None:
-        """Decode it also for a stream that is over: it may change the table of the compression."""
+        """Decode a header block, even for a closed stream: it may change the HPACK table."""
         if not is_whole(block):
             raise Http2Violation(ErrorCode.COMPRESSION_ERROR, "incomplete header block")
         try:
@@ -398,7 +398,7 @@ class Http2Client:
         events.append(Window(number))
 
     def _known(self, number: int) -> _Stream | None:
-        """None for one that is over; a violation for one that was never opened."""
+        """The stream, or None if it is closed. One that was never opened is a violation."""
         stream = self._streams.get(number)
         if stream is None and (number % 2 == 0 or number >= self._next_stream):
             raise _violation(f"frame for stream {number}, which was never opened")

@@ -54,7 +54,7 @@ class Ed25519Signer:
     def headers(self, path: str, key: str = "") -> Headers:
         now_seconds = self._clock.unix_ms() // 1000
         made_seconds, headers = self._tokens.get((path, key), (0, ()))
-        # A clock that was set back makes the token one from the future: not used again.
+        # If the clock was set back, the token is from the future and is not reused.
         if headers and 0 <= now_seconds - made_seconds <= self._valid_seconds // REUSED_PART:
             return headers
         if len(self._tokens) >= TOKENS_MAX:

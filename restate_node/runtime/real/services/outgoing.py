@@ -17,7 +17,7 @@ COPIED_BYTES_MAX: Final = 64 * 1024
 
 
 class Outgoing:
-    """Of one exchange."""
+    """The send buffer of one exchange."""
 
     __slots__ = ("_parts", "_size")
 
@@ -29,7 +29,7 @@ class Outgoing:
         return self._size
 
     def add(self, data: bytes) -> None:
-        """Send this after all that is there."""
+        """Append data to the buffer."""
         parts = self._parts
         self._size += len(data)
         if len(data) > COPIED_BYTES_MAX:
@@ -55,6 +55,6 @@ class Outgoing:
         return taken
 
     def clear(self) -> None:
-        """Forget what was not taken."""
+        """Drop the buffered bytes."""
         self._parts.clear()
         self._size = 0

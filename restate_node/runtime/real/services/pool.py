@@ -14,7 +14,7 @@ Invariants
     2. If a connection cannot be opened, each caller that waited for it gets one error.
     3. A place is never lost: cancelled, failed, or served, the next in line is woken.
 
-Driven by `service_transport`.
+Driven by `transport`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from restate_node.types import metrics
 
 
 class ServicePool:
-    """`stream` is for the transport; the rest is what connections tell."""
+    """The transport calls `stream`. Connections report their changes through `PoolSide`."""
 
     def __init__(
         self,
@@ -75,9 +75,7 @@ class ServicePool:
         return tuple(self._connections)
 
     async def stream(self, head: RequestHead) -> ServiceStream:
-        """Open an exchange on a connection with room. Raises ServiceUnreachable. Cancellation-
-        safe.
-        """
+        """Open an exchange where there is room. Cancellation-safe. Raises ServiceUnreachable."""
         while True:
             if self._closed:
                 raise self.peer.unreachable(FailureCause.CLOSED, "this node is stopping")
@@ -141,7 +139,7 @@ class ServicePool:
         self._capacity = max(1, connection.capacity)
         self._connections.append(connection)
         self._counts[metrics.CONNECTIONS_OPENED] += 1
-        # If it holds fewer than was thought, those in line need more of them.
+        # If it holds fewer streams than expected, waiters need more connections.
         self._wake_next()
 
     def _fail_line(self, error: ServiceUnreachable) -> None:
@@ -163,7 +161,7 @@ class ServicePool:
             await place
         except asyncio.CancelledError:
             if place.done() and not place.cancelled():
-                # Woken and cancelled in one turn: the place is for the next.
+                # This caller was woken and cancelled in one turn: wake the next instead.
                 self._wake_next()
             raise
 

@@ -1,11 +1,11 @@
-"""The receiving half of an exchange, the same for both HTTP versions, and what a connection is to
-its pool.
+"""The receiving half of an exchange, the same for both HTTP versions, and the interface between a
+connection and its pool.
 
 A connection feeds a stream from the event loop's callbacks: head, bytes, end, or an error. Callers
 wait until there is something to take. All of them wake up together, and nothing is taken from the
 stream before its owner runs.
 
-Driven by `service_http1` and `service_http2`; `service_pool` hands streams out.
+Driven by `http1` and `http2`; `pool` hands out the streams.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Peer:
 
     @property
     def next_hop(self) -> ServiceUri:
-        """What a connection is opened to."""
+        """The address to connect to: the proxy if there is one, else the service."""
         return self.uri if self.proxy is None else self.proxy
 
     def unreachable(self, cause: FailureCause, detail: str) -> ServiceUnreachable:
@@ -107,7 +107,7 @@ class Peer:
 
 
 class ServiceStream:
-    """What was received of one exchange. The sending half is of the subclasses."""
+    """The receiving half of one exchange. Subclasses implement the sending half."""
 
     __slots__ = (
         "_chunks",
@@ -171,7 +171,7 @@ class ServiceStream:
 
     @property
     def ended(self) -> bool:
-        """The response came whole."""
+        """Whether the whole response has arrived."""
         return self._ended
 
     @property
@@ -185,7 +185,7 @@ class ServiceStream:
 
     @property
     def unread_bytes(self) -> int:
-        """Received and not taken yet."""
+        """The number of received bytes that the caller has not taken yet."""
         return self._chunks_bytes
 
     @property
@@ -230,7 +230,7 @@ class ServiceStream:
         self._over()
 
     def failed(self, error: ServiceError) -> None:
-        """The exchange is over; the first reason counts, and an end that was seen stays one."""
+        """Fail the exchange. The first error wins, and a complete response stays complete."""
         if not self.is_over:
             self._error = error
             self._over()
@@ -250,7 +250,7 @@ class ServiceStream:
 
 
 class PoolSide(Protocol):
-    """What a connection tells its pool."""
+    """The callbacks of a pool for its connections."""
 
     def room_changed(self) -> None:
         """A place may have become free."""
@@ -266,12 +266,12 @@ class ServiceConnection(Protocol):
 
     @property
     def room(self) -> int:
-        """Exchanges that may be opened now."""
+        """The number of exchanges that may be opened now."""
         ...
 
     @property
     def capacity(self) -> int:
-        """Exchanges that such a connection holds at a time."""
+        """The number of exchanges that such a connection holds at a time."""
         ...
 
     async def ready(self) -> None:
@@ -283,5 +283,5 @@ class ServiceConnection(Protocol):
         ...
 
     def close(self, reason: str) -> None:
-        """Break what runs, and hang up."""
+        """Fail all running exchanges, and close the connection."""
         ...

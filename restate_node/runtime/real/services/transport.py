@@ -72,7 +72,7 @@ REPEATABLE: Final = frozenset({FailureCause.GOAWAY, FailureCause.RESET, FailureC
 
 
 def transport_options(options: NodeOptions) -> ServiceTransportOptions:
-    """What an operator may change about it."""
+    """The transport's limits, with the values that an operator has configured."""
     invoker = options.worker.invoker
     proxy = invoker.http_proxy
     return ServiceTransportOptions(
@@ -101,7 +101,7 @@ def _window(wanted_bytes: int) -> int:
 def open_services(
     options: NodeOptions, clock: Clock, meters: Meters | None = None
 ) -> ServiceTransport:
-    """As a node is configured. Raises IdentityKeyError."""
+    """Create the transport from the node's options. Raises IdentityKeyError."""
     invoker, signer = options.worker.invoker, request_signer(options, clock)
     over_http = transport_options(options)
     if over_http.proxy is not None:
@@ -126,7 +126,7 @@ def open_services(
 
 
 class ServicesAndFunctions:
-    """Each by its address."""
+    """Routes each exchange to HTTP or to AWS Lambda, by its address."""
 
     def __init__(self, services: ServiceTransport, functions: ServiceTransport) -> None:
         self._services = services
@@ -204,16 +204,16 @@ class RealServiceTransport:
         self._closed = True
         for pool in self._pools.values():
             pool.close("this node is stopping")
-        # Transports tell their protocols in the next turn.
+        # Transports notify their protocols in the next turn.
         await asyncio.sleep(0)
 
     @property
     def connection_count(self) -> int:
-        """Over all addresses."""
+        """The number of connections to all addresses."""
         return sum(len(pool.connections) for pool in self._pools.values())
 
     def connections(self, address: EndpointAddress) -> Sequence[ServiceConnection]:
-        """Those that are open to an address."""
+        """The open connections to an address."""
         pool = self._pools.get(address)
         return () if pool is None else pool.connections
 
@@ -227,7 +227,7 @@ class RealServiceTransport:
         yield metrics.STREAMS_CLOSED, self._durations.read().events
 
     def _add_pool(self, address: EndpointAddress) -> ServicePool:
-        """Raises ServiceUnreachable for an address that is none."""
+        """Create the pool for an address. Raises ServiceUnreachable if it is invalid."""
         if self._closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
         try:
@@ -244,7 +244,7 @@ class RealServiceTransport:
         return pool
 
     def _context(self, version: HttpVersion) -> ssl.SSLContext:
-        """One per version, kept while the node runs: to load the trusted authorities takes long."""
+        """The TLS context of a version. It is cached, because loading the authorities is slow."""
         context = self._security.get(version)
         if context is None:
             context = self._security[version] = self._make_security()
@@ -253,7 +253,7 @@ class RealServiceTransport:
 
 
 class _RepeatedOnce:
-    """An `Exchange` that begins again, once, on another connection if the first took nothing."""
+    """An `Exchange` that is repeated once on another connection if it was not processed."""
 
     __slots__ = (
         "_durations",
@@ -353,7 +353,7 @@ class _RepeatedOnce:
                 raise
             kept = self._take_kept()
             if kept is None:
-                # Aborted, or outgrown, while the new stream was opened.
+                # The request was aborted, or grew too large, while the new stream was opened.
                 stream.abort()
                 raise error
             self._stream = stream
@@ -377,7 +377,7 @@ class _Kept:
         self._bytes_max = bytes_max
 
     def add(self, data: bytes) -> bool:
-        """False when it is too much to keep."""
+        """Keep the data. Returns False if it exceeds the limit."""
         if len(self.data) + len(data) > self._bytes_max:
             return False
         self.data += data
