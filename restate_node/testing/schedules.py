@@ -46,7 +46,7 @@ class ScheduleClient:
         return view
 
     async def list(self) -> list[ScheduleView]:
-        """In the order of their names."""
+        """All schedules, ordered by name."""
         views: list[ScheduleView] = []
         first = ""
         while first is not None:
