@@ -16,7 +16,7 @@ EXIT_INTERRUPTED = 130
 
 def main() -> None:
     """The console script."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its log lines would stand between ours
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its log lines would mix with ours
     print_any_text()
     try:
         code = run(sys.argv[1:])
@@ -42,7 +42,7 @@ def run(arguments: list[str]) -> int:
     except CtlError as error:
         code, message = EXIT_FAILED, str(error)
     except ReaderLeft:
-        # The interpreter flushes once more at its end: let that have nowhere to go.
+        # The interpreter flushes stdout again at exit. Send that to the null device.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
     except typer.TyperException as error:

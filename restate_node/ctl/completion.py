@@ -1,8 +1,8 @@
-"""What a shell completes: it runs `restatectl` with the words so far in a variable, and gets words.
+"""Shell completion: the shell passes the typed words in a variable, and gets candidates.
 
     restatectl logs de⇥ ─▶ _RESTATECTL_COMPLETE=complete_bash restatectl ─▶ describe
 
-The scripts that teach a shell to do so are Typer's.
+Typer provides the scripts for the shells.
 """
 
 from __future__ import annotations

@@ -289,7 +289,7 @@ class Cluster:
     ) -> list[Response]:
         """All responses of the first node of that role that can be reached. MUST be safe to repeat.
 
-        What a node refuses, another would refuse too.
+        A refusal is final, because other nodes would refuse the request, too.
         """
         failures: list[CallFailed] = []
         for link in await self._candidates(role):
@@ -373,7 +373,7 @@ class Cluster:
     async def _idents(
         self, links: Sequence[Link], enough: int | None = None
     ) -> tuple[list[Answer], list[CallFailed]]:
-        """Ask all. Once `enough` nodes that are alive have answered, the rest has little time."""
+        """Ask all nodes. After `enough` living ones have answered, wait only briefly."""
         pending = {asyncio.create_task(self._ident(link)) for link in links}
         started = list(pending)
         answers: list[Answer] = []
@@ -404,7 +404,7 @@ class Cluster:
         try:
             ident = await self.call(link, NodeCtlSvc.GetIdent, Empty())
         except CallFailed as failure:
-            if failure.status == "UNIMPLEMENTED":  # gRPC, but of something else
+            if failure.status == "UNIMPLEMENTED":  # a gRPC server, but not a node
                 raise CallFailed(failure.address, failure.status, NOT_A_NODE) from None
             raise
         if ident.HasField("node_id"):

@@ -28,7 +28,7 @@ def without_headers(document: Json) -> Json:
 
 
 def hides_headers(document: Json) -> bool:
-    """Whether it was printed without such values."""
+    """Whether the document was printed with its header values hidden."""
     if isinstance(document, list):
         return any(hides_headers(element) for element in document)
     if not isinstance(document, dict):

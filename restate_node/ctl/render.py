@@ -8,7 +8,7 @@ named by their titles, so that `awk` and `column` users get what they see.
     N1    6    node-1        rows, padded to the widest cell; no spaces at line ends
 
 Colours are escape sequences around a cell's text; they never change its width and are left out
-unless stdout is a terminal. Those within a text are shown, not obeyed: it may come from users.
+unless stdout is a terminal. Sequences within a text are escaped: it may come from users.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The options of every command: addresses, timeouts, output.
 
-They may stand before the noun, after it, or after the command; the last one wins. The variables
+They may appear before the noun, after it, or after the command; the last one wins. The variables
 `RESTATECTL_ADDRESS`, `RESTATECTL_TLS_CA` and `CI` apply if there is no such option.
 """
 

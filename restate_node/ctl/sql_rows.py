@@ -1,4 +1,4 @@
-"""The answer of a query, from Arrow to what people and programs read.
+"""Converts the answer of a query from Arrow to a table or JSON.
 
     pieces of an Arrow IPC stream ─▶ columns and rows ─▶ a table, or JSON without nulls
 

@@ -3,7 +3,7 @@
     get ─▶ replace values ─▶ show the difference ─▶ plan ─▶ question ─▶ set
 
 The plan comes from the cluster: where each log and partition will be, or why that is impossible. A
-cluster of Restate's own servers has no plans; there the question follows the difference.
+cluster of Restate's own servers has no plans; the command then shows only the difference.
 """
 
 from __future__ import annotations

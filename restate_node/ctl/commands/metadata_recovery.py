@@ -113,7 +113,7 @@ async def _find(cluster: Cluster, wanted: PlainNodeId) -> tuple[Link, RecoverMet
         if node is not None:
             links.insert(0, cluster.link_to(node))
     except CtlError:
-        pass  # Without a majority a node that was started again knows nothing yet.
+        pass  # Without a majority, a restarted node has no metadata yet.
     failures: list[CallFailed] = []
     for link in dict.fromkeys(links):
         try:
