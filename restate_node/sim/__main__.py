@@ -98,7 +98,7 @@ def _verbose(run: RunOptions) -> int:
 
 
 def _many(runs: list[RunOptions], processes: int) -> int:
-    """Until the end; with a mutant, until it is found."""
+    """Run all seeds. With a mutant, stop as soon as it is found."""
     started = time.monotonic()
     failed: list[int] = []
     planted = runs[0].mutant
@@ -120,7 +120,7 @@ def _many(runs: list[RunOptions], processes: int) -> int:
 
 
 def _reports(runs: list[RunOptions], processes: int) -> Iterator[Report]:
-    """In the order of the seeds."""
+    """Yield the reports in the order of the seeds."""
     if processes <= 1 or len(runs) == 1:
         yield from map(run_seed, runs)
         return

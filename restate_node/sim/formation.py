@@ -5,8 +5,8 @@
     starts      the order, and the seconds between two starts
     death     a node that is killed while the cluster forms, and starts again
 
-A name stands for the nodes that have started, shows each host its own address first, and sometimes
-leaves out the others.
+A shared name resolves to the nodes that have started. Each host gets its own address first, and
+sometimes no others.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Lists(Enum):
 
 @dataclass(frozen=True, slots=True)
 class EarlyDeath:
-    """A node dies in the middle."""
+    """A node dies while the cluster forms."""
 
     host: str
     after_seconds: float
@@ -41,7 +41,7 @@ class EarlyDeath:
 
 @dataclass(frozen=True, slots=True)
 class Formation:
-    """Of one run."""
+    """How the cluster of one run forms."""
 
     known: Mapping[str, Sequence[str]]
     """The list of each host, as names of hosts, or the shared name."""

@@ -20,7 +20,7 @@ START_SECONDS_MAX: Final = 0.3
 
 
 async def form_cluster(world: World, formation: Formation, rng: Random) -> None:
-    """Until all hosts run and every operator has an answer."""
+    """Form the cluster. Returns when all hosts run and every operator has an answer."""
     async with asyncio.TaskGroup() as group:
         for host in formation.ordered:
             group.create_task(_provision(world, host))
@@ -39,7 +39,7 @@ async def _die(world: World, death: EarlyDeath) -> None:
 
 
 async def _provision(world: World, host: str) -> None:
-    """An operator runs `restatectl provision` there until the answer is that there is a cluster."""
+    """Repeat `restatectl provision` at the host until it answers that a cluster exists."""
     machine = world.machines[host]
     answers: list[bool] = []
 

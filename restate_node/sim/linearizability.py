@@ -117,7 +117,7 @@ def check(
 
 
 def violations(findings: Iterable[Finding]) -> list[Finding]:
-    """Everything but proven successes."""
+    """The findings that are not proven successes."""
     return [finding for finding in findings if finding.verdict is not Verdict.LINEARIZABLE]
 
 
@@ -224,7 +224,7 @@ class Search:
         return followers
 
     def _without_dominated(self, found: list[Configuration]) -> list[Configuration]:
-        """Drop what unanswered operations can still make of another configuration."""
+        """Drop configurations that unanswered operations can still reach from another one."""
         groups: dict[int, list[Configuration]] = {}
         # With the fewest used first, a configuration is only dominated by one before it.
         for state, done in sorted(dict.fromkeys(found), key=self._used_count):
@@ -291,13 +291,13 @@ class Recorder:
         self._history: list[Operation | None] = []
 
     def call(self, key: str, request: Request) -> Call:
-        """An operation begins; report its end to what is returned, or never when unknown."""
+        """Begin an operation. Report its outcome to the returned `Call`, unless it is unknown."""
         operation = Operation(key, request, self._clock())
         self._history.append(operation)
         return Call(self, len(self._history) - 1, operation)
 
     def settle(self, index: int, operation: Operation | None) -> None:
-        """Replace an operation by what became of it; None when it did not happen."""
+        """Replace an operation by its final form; None if it did not happen."""
         self._history[index] = operation
 
     def now(self) -> float:

@@ -27,7 +27,7 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """Of one run."""
+    """The invocations and service faults of one run."""
 
     kinds: tuple[Kind, ...]
     pause_seconds: float = 0.15
@@ -51,7 +51,7 @@ class Load:
     """Nearly all values of handlers count as large, and are deleted soon without holders."""
 
     def substitutions(self) -> list[Substitution]:
-        """Constants of the product, for the time of a run."""
+        """Replace constants of the product during a run."""
         # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
         slots = [] if self.limits_seed is None else [replaced(run, "SLOT_KEPT_MS_MAX", 55)]
         if not self.has_large_values:
@@ -69,7 +69,7 @@ LIMITS_PROBABILITY: Final = 0.35
 
 
 def choose_load(rng: Random) -> Load | None:
-    """None: a cluster that runs nothing."""
+    """Choose the load of a seed. None means that the cluster runs no invocations."""
     if rng.random() >= LOAD_PROBABILITY:
         return None
     kinds = rng.sample(list(Kind), rng.choice((1, 2, 3, 6)))

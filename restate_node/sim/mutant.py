@@ -32,7 +32,7 @@ def mutant(
 
 
 def known_mutants() -> Mapping[str, Mutant]:
-    """By name. The source tree has them, and an installed package has none."""
+    """The mutants by name. The source tree has them, and an installed package has none."""
     try:
         from restate_node.sim.mutants.catalog import MUTANTS
     except ModuleNotFoundError:

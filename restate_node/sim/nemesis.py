@@ -238,8 +238,8 @@ def plan_all(
 def _long_cut(
     rng: Random, hosts: Sequence[str], budget: Budget, scenario: Scenario
 ) -> tuple[Fault, ...]:
-    """In some runs a host is cut off for longer than any news of it may take (H1). Not where a
-    store is lost, too: two hosts may be needed then that are not there.
+    """In some runs, cut off a host for longer than a status may be outdated (H1). Skip runs that
+    also lose a store: the cluster might then need two hosts that are both missing.
     """
     seconds = round(rng.uniform(*LONG_CUT_SECONDS), 3)
     host, chosen = rng.choice(list(hosts)), rng.random() < LONG_CUT_PROBABILITY

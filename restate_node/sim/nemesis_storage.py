@@ -88,7 +88,7 @@ StorageFault: TypeAlias = ObjectTrouble | FullDisk | Rot | StoreLoss
 def plan_storage(
     objects: Random, losses: Random, hosts: Sequence[str], budget: Budget, scenario: Scenario
 ) -> list[StorageFault]:
-    """What the scenario allows, on top of everything else."""
+    """Plan the storage faults that the scenario allows, in addition to all other faults."""
     faults: list[StorageFault] = []
     if budget.faults_max == 0:
         return faults
@@ -113,7 +113,7 @@ def plan_storage(
 
 
 def _object_troubles(rng: Random, budget: Budget) -> list[StorageFault]:
-    """One after the other, for the store can have one kind at a time."""
+    """Plan faults one after the other, because the object store can have only one at a time."""
     count = rng.randint(0, OBJECT_TROUBLES_MAX)
     span = budget.seconds / max(1, count)
     return [

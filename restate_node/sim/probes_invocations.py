@@ -56,7 +56,7 @@ class JournalProbe:
                 self._recorder.add(ObjectWritten(*record.where, name, writer))
 
     def _tell_stage(self, rows: Transaction, row: Mutation, where: Where) -> None:
-        """Once for each change."""
+        """Record each change of stage once."""
         invocation = RawInvocationId(row.key[KIND_BYTES:])
         name, place = id_text(invocation), (where[1], id_text(invocation))
         if row.value is None:

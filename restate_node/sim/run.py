@@ -155,7 +155,7 @@ class SimulatedRun:
             self.found(f"{who} logged an ERROR at {self.recorder.now():.3f}s: {text}")
 
     def _serve(self, life: NodeLife) -> None:
-        """Clients for a node that became ready; they live and die with it."""
+        """Start the clients of a node that became ready. They die with it."""
         if self.stage.writing:
             for client in (*CLIENTS, *(INVOKING if self.stage.load is not None else ())):
                 self._spawn(life, client(life, self.stage), client.__module__)
@@ -174,7 +174,7 @@ class SimulatedRun:
         return self._schedules
 
     def _handlers(self) -> Handlers:
-        """Of users' services; they know the time of the world."""
+        """The handlers of the users' services. They use the time of the world."""
         now_ms, skew_seconds = SimClock(self.loop).unix_ms, CLOCK_SKEW_MS_MAX / 1000
         if any(isinstance(fault, WrongClock) for fault in self.faults):
             skew_seconds += CLOCKS_APART_SECONDS
@@ -238,7 +238,7 @@ class SimulatedRun:
         return False
 
     async def _trouble(self) -> None:
-        """As long as the budget says, however few the faults."""
+        """Inject the faults. This phase lasts for the whole budget, even if there are few."""
         deadline = self.recorder.now() + self.options.budget.seconds
         self.ambush.armed = self.options.budget.faults_max > 0
         working = asyncio.ensure_future(self._operate())
@@ -283,7 +283,7 @@ class SimulatedRun:
         self.recorder.add(Healed(self.recorder.now()))
 
     async def _watch(self) -> None:
-        """Until everything was well for a while, or the time of V2 is over."""
+        """Wait until the cluster has been healthy for a while, or the deadline of V2 passes."""
         deadline = self.recorder.now() + CAUGHT_UP_SECONDS_MAX
         calm = 0
         while calm < CALM_LOOKS and self.recorder.now() < deadline:
@@ -303,7 +303,7 @@ class SimulatedRun:
         return self.world.all_ready and len(led) == self.world.options.partitions
 
     async def _is_in_order(self) -> bool:
-        """The control plane has nothing left to do."""
+        """Whether the control plane has nothing left to do."""
         await survey(self.eyes)
         return not violations(CONTROL_CHECKERS, self.recorder.history)
 
@@ -348,7 +348,7 @@ class SimulatedRun:
                 )
 
     def _tell_rule(self) -> None:
-        """By default a cluster trims what is in a snapshot and on some disk."""
+        """Record the rule for trims. By default, records must be in a snapshot and on a disk."""
         mode = self.scenario.durability or DurabilityMode.BALANCED
         rule = DurabilityRule(self.recorder.now(), mode.value, self.world.options.replication)
         self.recorder.add(rule)
@@ -363,7 +363,7 @@ class SimulatedRun:
         self._clients.append(self.loop.spawn(life.incarnation, client, name))
 
     async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Wait for it; False when the time is over."""
+        """Wait for the condition. Returns False after the timeout."""
         deadline = self.recorder.now() + seconds
         while not condition():
             if self.recorder.now() >= deadline:
@@ -396,7 +396,7 @@ def _setting(streams: Streams) -> WorldOptions:
 
 def run_seed(options: RunOptions, sink: Sink | None = None) -> Report:
     """A whole run."""
-    gc.collect()  # the world before refers to itself: hundreds would wait for the collector
+    gc.collect()  # the previous world has reference cycles: hundreds would pile up
     runs: list[SimulatedRun] = []
     logs = NodeLogs()
 

@@ -49,7 +49,7 @@ class SnapshotPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """Seconds between two looks, where the product has constants that outlast a run."""
+    """Polling intervals in seconds, for constants of the product that are longer than a run."""
 
     flush: float = 2.0
     snapshot_check: float = 0.4
@@ -57,7 +57,7 @@ class Pace:
     durability: float = 0.8
 
     def substitutions(self) -> list[Substitution]:
-        """Constants of the product, for the time of a run."""
+        """Replace constants of the product during a run."""
         return [
             replaced(replay, "FLUSH_INTERVAL_S", self.flush),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
@@ -69,7 +69,7 @@ class Pace:
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """Of one run. By default there are no operators and no snapshots."""
+    """The scenario of one run. By default there are no operators and no snapshots."""
 
     snapshots: SnapshotPolicy | None = None
     durability: DurabilityMode | None = None
@@ -128,7 +128,7 @@ def _tolerable(rng: Random) -> Scenario:
 
 
 def _policy(rng: Random) -> SnapshotPolicy:
-    """By records, by age, or by both."""
+    """Choose a policy that takes snapshots by record count, by age, or by both."""
     kind = rng.randrange(3)
     return SnapshotPolicy(
         every_records=rng.choice((3, 10, 30)) if kind != 1 else None,

@@ -23,17 +23,17 @@ class ServicePark:
         self.serve()
 
     def serve(self) -> None:
-        """Listen everywhere."""
+        """Listen at all addresses."""
         for address in self._addresses:
             self._services.serve(address, self._service)
 
     def heal(self) -> None:
-        """No more trouble, from now on."""
+        """End all faults of the service."""
         self._services.options = SimServiceOptions()
         self.serve()
 
     async def trouble(self, outages: int, seconds: float, rng: Random, recorder: Recorder) -> None:
-        """Stop the service at one address, so many times in `seconds`. Cancel it, then heal."""
+        """Stop the service at one address, `outages` times in `seconds`. Cancel before `heal`."""
         for _ in range(outages):
             await asyncio.sleep(rng.uniform(0, seconds / outages))
             address = rng.choice(self._addresses)

@@ -42,7 +42,7 @@ class Unfinished:
 
 @dataclass(frozen=True, slots=True)
 class Settling:
-    """Waits for it until a deadline; clients do the work."""
+    """Waits until all invocations have ended, or until a deadline. Clients do the work."""
 
     world: World
     book: Book

@@ -23,7 +23,7 @@ class StateHash:
         self._sum = sum(_hash(key, value) for key, value in all_rows(reader)) & _MASK
 
     def change(self, before: TableReader, mutations: Iterable[Mutation]) -> None:
-        """These rows are written next."""
+        """Update the hash for rows that are about to be written."""
         for key, value in mutations:
             self._sum += _hash(key, value) - _hash(key, before.get(key))
         self._sum &= _MASK
@@ -33,7 +33,7 @@ class StateHash:
 
 
 def state_hash(reader: TableReader) -> str:
-    """Of the present rows."""
+    """The hash of the current rows."""
     return str(StateHash(reader))
 
 

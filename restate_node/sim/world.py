@@ -270,7 +270,7 @@ class World:
         return host is not None and (host.excuses > 0 or host.has_lost_store)
 
     def heal(self) -> None:
-        """Undo what a fault left behind, and start what is down."""
+        """Undo the remaining effects of faults, and start the hosts that are down."""
         self.network.heal()
         self.bucket.faults, self.bucket.outage = ObjectFaults(), False
         for host, machine in self.machines.items():

@@ -70,7 +70,7 @@ Command = Callable[[Desk], Awaitable[str]]
 
 
 async def set_configuration(desk: Desk) -> str:
-    """Replications and nodeset size; what cannot be met must be refused, or forced."""
+    """Change replications and nodeset size. Infeasible values must be refused unless forced."""
     rng = desk.console.rng
     wanted = await read_configuration(desk.console)
     copies = [2, 2, INFEASIBLE] if desk.losses is not Losses.NONE else [1, 2, 3, INFEASIBLE]
@@ -133,7 +133,7 @@ def configuration_text(configuration: ClusterConfiguration) -> str:
 
 
 async def set_storage_state(desk: Desk) -> str:
-    """read-only and back; by force also `data-loss`, of a log server that has lost nothing."""
+    """Set a log server to read-only and back, or force `data-loss` although it lost nothing."""
     nodes = await read_nodes(desk.console)
     node = desk.console.rng.choice(nodes.members())
     state = desk.console.rng.choice([StorageState.READ_ONLY, StorageState.READ_WRITE])
@@ -145,7 +145,7 @@ async def set_storage_state(desk: Desk) -> str:
 
 
 async def change_storage_state(console: Console, node: Node, state: StorageState) -> None:
-    """With all checks. Raises OperationRefused."""
+    """Set the storage state of a node, with all checks. Raises OperationRefused."""
     _refuse(unsafe_storage_change(node, state))
     request = operator.PlanStorageStatesRequest(nodes=[node.id], storage_state=state.value)
     plan = await console.call(OperatorSvc.PlanStorageStates, request)
@@ -154,7 +154,7 @@ async def change_storage_state(console: Console, node: Node, state: StorageState
 
 
 async def _declare_lost(desk: Desk, node: Node) -> str:
-    """A node that starts in that state refuses to; it is expected to end."""
+    """Set `data-loss`. A node refuses to start in that state, so its exit is expected."""
     desk.console.world.excuse(node.name, True)
     desk.declared_lost = node.name
     await edit_node(
@@ -164,7 +164,7 @@ async def _declare_lost(desk: Desk, node: Node) -> str:
 
 
 async def set_worker_state(desk: Desk) -> str:
-    """draining and back."""
+    """Set a worker to draining and back."""
     nodes = await read_nodes(desk.console)
     node = desk.console.rng.choice(nodes.members())
     state = desk.console.rng.choice([WorkerState.DRAINING, WorkerState.ACTIVE])
@@ -173,7 +173,7 @@ async def set_worker_state(desk: Desk) -> str:
 
 
 async def change_worker_state(console: Console, node: Node, state: WorkerState) -> None:
-    """With all checks. Raises OperationRefused."""
+    """Set the worker state of a node, with all checks. Raises OperationRefused."""
     _refuse(unsafe_worker_change(node, state))
     request = operator.PlanWorkerStatesRequest(nodes=[node.id], worker_state=state.value)
     plan = await console.call(OperatorSvc.PlanWorkerStates, request)
@@ -213,7 +213,7 @@ async def edit_node(console: Console, judged: Node, change: Callable[[Node], Nod
 
 
 async def reconfigure(desk: Desk) -> str:
-    """A new segment; at times with a nodeset, a sequencer, or the wrong segment index."""
+    """Open a new segment, sometimes with a nodeset, a sequencer, or a wrong segment index."""
     rng, console = desk.console.rng, desk.console
     log = await _some_log(desk)
     extension = ctrl.ChainExtension(provider="replicated")
@@ -241,7 +241,7 @@ async def seal(desk: Desk) -> str:
 
 
 async def trim(desk: Desk) -> str:
-    """The clients' log anywhere in its older half; that of a partition as far as it is archived."""
+    """Trim the clients' log in its older half, or a partition's log as far as it is archived."""
     console = desk.console
     log = await _some_log(desk)
     if log == LOG:
@@ -260,7 +260,7 @@ async def trim(desk: Desk) -> str:
 
 
 def archived(desk: Desk, partition: int) -> int:
-    """What every snapshot of a partition reaches, as the bucket has it."""
+    """The LSN that every snapshot of a partition in the bucket reaches."""
     return desk.console.world.bucket_watch.archived.get(partition, 0)
 
 
@@ -273,7 +273,7 @@ async def _some_log(desk: Desk) -> LogId:
 
 
 async def create_snapshot(desk: Desk) -> str:
-    """Of one partition; at times its log is trimmed along with it."""
+    """Take a snapshot of one partition, and sometimes trim its log, too."""
     console = desk.console
     partition = console.rng.choice(sorted((await read_table(console)).partitions))
     trims = desk.chance(0.3)
@@ -345,7 +345,7 @@ async def change_partition(
         changed,
     )
     request = ctrl.SyncEpochMetadataRequest(partition_ids=[number])
-    with suppress(OperationRefused):  # The controller looks by itself within seconds.
+    with suppress(OperationRefused):  # The controller rereads it within seconds anyway.
         await console.call(ClusterCtrlSvc.SyncEpochMetadata, request)
     return number
 

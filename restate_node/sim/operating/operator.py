@@ -53,7 +53,7 @@ class Operator:
         self._desk = Desk(Console(world, rng, found), found, losses)
 
     async def work(self) -> None:
-        """Until cancelled."""
+        """Give random commands until cancelled."""
         commands, weights = zip(*COMMANDS, strict=True)
         while True:
             await asyncio.sleep(self._rng.uniform(0.2, 1.8) * PAUSE_SECONDS)
