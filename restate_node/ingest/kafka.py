@@ -61,7 +61,7 @@ class _Assigned:
 
 
 async def consume(subscription: Subscription, channels: Sequence[grpc.aio.Channel]) -> None:
-    """Until cancelled; raises CannotIngest, in an exception group."""
+    """Consume until cancelled. Raises CannotIngest, in an exception group."""
     async with task_group() as group:
         try:
             await _Member(subscription, channels, group.create_task).run()
@@ -91,7 +91,7 @@ class _Member:
         )
 
     async def run(self) -> None:
-        """Until cancelled. Then it commits its offsets and leaves the group."""
+        """Consume until cancelled, then commit the offsets and leave the group."""
         try:
             self._find_topics()
             topics = list(self._subscription.routes)

@@ -87,7 +87,7 @@ class Producer:
         self._may_write.set()
 
     async def run(self) -> None:
-        """Until cancelled; raises CannotIngest."""
+        """Deliver records until cancelled. Raises CannotIngest."""
         name = self._start.producer_id
         for channel in cycle(self._channels):
             reason, is_temporary = await self._stream(channel)
