@@ -41,7 +41,7 @@ class ClockSkews:
         self._threshold_ms = options.time_skew_threshold_ms
         self._lasting_s = TICKS * options.tick_interval_ms / 1000
         self._highest: dict[PlainNodeId, tuple[float, int]] = {}
-        """Since when, and the highest origin."""
+        """For each node: the start of the measurement, and its highest origin."""
         self._origins: dict[PlainNodeId, int] = {}
         self._agreed: int | None = None
         self._reported: dict[PlainNodeId, int] = {}

@@ -1,4 +1,4 @@
-"""Which formats a node may write while the members of the cluster run different releases.
+"""Decides which formats a node may write while the members run different releases.
 
 During a rolling upgrade, nodes of two releases read the same logs, messages and metadata. All nodes
 must understand what one node writes. So each change of a format has a number here, and a node
@@ -30,8 +30,8 @@ These contain their format, so that a release that does not know it stops and ch
     data directory      the marker, see `node.marker`
     cluster             the versions of its members, see `protocol.joining`
 
-The first three have the lowest format that knows them. So a cluster can go back to release 0.1.0,
-which does not check the last three, while nothing has needed a newer format.
+The first three have the lowest format that can express them. So a cluster can go back to release
+0.1.0, which does not check the last three, while nothing has needed a newer format.
 
 All replicas of a partition must write the same rows, whatever they know of the other nodes. So a
 command asks `tables.read_format` which rows it may write: the first record of a newer format raises
@@ -59,7 +59,7 @@ def cluster_format(nodes: NodesConfiguration) -> int:
 
 
 class FormatNow:
-    """`cluster_format` of the newest configuration, cheap enough to be asked for each record."""
+    """`cluster_format` of the newest configuration, cheap enough to call for each record."""
 
     def __init__(self, nodes: Callable[[], NodesConfiguration]) -> None:
         self._nodes = nodes

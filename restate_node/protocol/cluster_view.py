@@ -92,6 +92,6 @@ class ClusterView:
         return self.processors.get((node, partition))
 
     def has_caught_up(self, node: PlainNodeId, partition: PartitionId) -> bool:
-        """The node's processor has read all there was to read."""
+        """Whether the node's processor has caught up with the log."""
         status = self.status(node, partition)
         return status is not None and status.replay_active

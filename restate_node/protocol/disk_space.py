@@ -9,8 +9,8 @@ new work earlier. It also keeps a reserved file, and deletes it to finish the wo
 
 Between these limits nothing changes. Otherwise a node at the limit would switch with every call.
 
-Driven by `node.disk_watch`. Each node tells the others (`protocol.gossip.detector`). So every
-ingress knows which partitions take no new work: `cluster.partition_calls` asks.
+Driven by `node.disk_watch`. Each node reports its state by gossip (`protocol.gossip.detector`). So
+`cluster.partition_calls` can check on every ingress which partitions accept no new work.
 """
 
 from __future__ import annotations

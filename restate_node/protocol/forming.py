@@ -1,8 +1,8 @@
-"""Which node founds the cluster: at most one, whatever the order of addresses and starts.
+"""Decides which node founds the cluster: at most one, in any order of addresses and starts.
 
-A configured address is a place to ask, not a node: a name may stand for all nodes, the first
-address may be this node's own, and any of them may be down. So a node asks all places, and what
-counts is which nodes answer.
+A configured address does not identify a node: a name may resolve to all nodes, the first address
+may be this node's own, and any of them may be down. So a node asks all addresses, and decides by
+the nodes that answer.
 
     LOOKING ──all are here──▶ CANDIDATE ──asked all again, no node has precedence──▶ found
        │  ▲                       │
@@ -58,7 +58,7 @@ class AskedAddress:
     is_foreign: bool = False
     """A node of another cluster has refused to talk."""
     is_name: bool = False
-    """Found by a name that may stand for more nodes later."""
+    """Found through a name that may resolve to more nodes later."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Ask all places again at once, with this standing."""
+    """Ask all addresses again at once, with this standing."""
 
     standing: Standing
 
@@ -166,7 +166,7 @@ def _precedence(who: Introduction) -> tuple[int, str, int]:
 
 
 def _missing(look: Look) -> str | None:
-    """Describe a configured place that may belong to a cluster, but does not answer now."""
+    """Describe a configured address that may belong to a cluster, but does not answer now."""
     mine = [place for place in look.places if place.seed is not None and _is_me(look, place)]
     is_ordered = look.wish is Standing.ORDERED
     if not mine and not is_ordered:
@@ -201,8 +201,8 @@ def _not_provisioned(look: Look) -> str:
 
 
 def _silent(look: Look) -> list[AskedAddress]:
-    """Configured places without an answer. A name may have addresses of both IP families, while its
-    nodes listen on only one. Then the other family does not count.
+    """Configured addresses without an answer. A name may have addresses of both IP families, while
+    its nodes listen on only one. Then the other family does not count.
     """
     configured = [place for place in look.places if place.seed is not None]
     silent = [place for place in configured if place.answer is None and not place.is_foreign]

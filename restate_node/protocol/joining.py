@@ -32,7 +32,7 @@ FIRST_VERSION = Version(1)
 
 @dataclass(frozen=True, slots=True)
 class JoiningProcess:
-    """What a process brings along when it wants to be a member."""
+    """A process that wants to become a member."""
 
     name: str
     address: str
@@ -45,7 +45,7 @@ class JoiningProcess:
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The configuration to write, and who this process is then."""
+    """The configuration to write, and the identity that this process has in it."""
 
     configuration: NodesConfiguration
     me: GenerationalNodeId
@@ -68,7 +68,7 @@ def first_configuration(
     features: tuple[str, ...],
     now_hlc: int,
 ) -> NodesConfiguration:
-    """The configuration that founds a cluster: the founder alone, in its first life."""
+    """The configuration that founds a cluster: the founder alone, in its first generation."""
     me = GenerationalNodeId(candidate.force_node_id or PlainNodeId(1), 1)
     node = replace(_new_node(candidate, me), metadata_server_state=MetadataServerState.MEMBER)
     return NodesConfiguration(
@@ -82,7 +82,7 @@ def first_configuration(
 
 
 def first_logs(wanted: ClusterConfiguration) -> Logs:
-    """No logs yet, only how they will be: each is made by the first leader of its partition."""
+    """Only the configuration of logs. The first leader of each partition creates its log."""
     return Logs(FIRST_VERSION, configuration=wanted.provider)
 
 
@@ -94,7 +94,7 @@ def first_partition_table(wanted: ClusterConfiguration) -> PartitionTable:
 def join(
     configuration: NodesConfiguration, candidate: JoiningProcess, now_hlc: int
 ) -> JoinDecision:
-    """This process as a member of that cluster."""
+    """Add this process to the configuration, or refuse it."""
     if (reason := _too_new(configuration)) is not None:
         return JoinRefused(reason)
     known = configuration.by_name(candidate.name)
@@ -120,7 +120,7 @@ def join(
 
 
 def _too_new(configuration: NodesConfiguration) -> str | None:
-    """Why this release can be no member: all members write what it cannot read."""
+    """Why this release cannot join: all members write a format that it cannot read."""
     releases = (node.binary_version or "" for node in configuration.members())
     release = min(releases, key=format_of, default="").partition("+")[0]
     reason = objection(cluster_format(configuration), release)

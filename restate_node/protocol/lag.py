@@ -21,7 +21,7 @@ class Lag:
         self._marks: list[tuple[int, float]] = []
 
     def note(self, position: int, target: int, now_s: float) -> None:
-        """Take a look at both."""
+        """Record the current position and target."""
         marks = [mark for mark in self._marks if position < mark[0] <= target]
         if len(marks) >= MARKS_MAX:
             # Join the two closest marks. The lag may then be too high, but never too low.
@@ -32,5 +32,5 @@ class Lag:
         self._marks = marks
 
     def seconds(self, now_s: float) -> float:
-        """0 if the position had reached the target at the last look."""
+        """The lag. 0 if the position had reached the target at the last `note`."""
         return now_s - self._marks[0][1] if self._marks else 0.0

@@ -55,7 +55,7 @@ def appointments(view: ClusterView) -> list[AppointLeader]:
 
 
 class _Election:
-    """One look at all partitions: moves that have a cause of their own, then those for the load."""
+    """One pass over all partitions: first the necessary moves, then those that balance the load."""
 
     def __init__(self, view: ClusterView) -> None:
         self._view = view
@@ -115,7 +115,7 @@ class _Election:
     def _successors(
         self, partition: PartitionId, epoch: EpochMetadata, leader: PlainNodeId
     ) -> list[PlainNodeId]:
-        """Who could take over from this leader at once."""
+        """The nodes that could take over from this leader at once."""
         return [
             node
             for node in self._candidates(epoch)
@@ -133,7 +133,7 @@ class _Election:
         self._appointed[partition] = AppointLeader(partition, node, reason)
 
     def _remind(self, partition: PartitionId, epoch: EpochMetadata) -> None:
-        """A frozen leader that lives but does not lead was restarted: tell it again."""
+        """Appoint a frozen leader again if it is alive but does not lead: it has restarted."""
         assert epoch.leader is not None, "a frozen leadership has a leader"
         node = epoch.leader.id
         if node in self._living and not self._leads(node, partition):

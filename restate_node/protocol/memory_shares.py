@@ -22,7 +22,7 @@ from typing import Final
 
 MEBIBYTE: Final = 1024 * 1024
 QUERY_BYTES_MIN: Final = 128 * MEBIBYTE
-"""A process with less cannot answer at all."""
+"""A query process with less memory cannot answer at all."""
 QUERY_BYTES_USUAL: Final = 320 * MEBIBYTE
 """More queries run at a time only if each has as much: with less, large sorts and joins fail."""
 QUERY_BYTES_MAX: Final = 1024 * MEBIBYTE
@@ -33,13 +33,13 @@ FREE_HEAP_BYTES_MAX: Final = 256 * MEBIBYTE
 
 @dataclass(frozen=True, slots=True)
 class MemoryShares:
-    """In bytes."""
+    """The size of each share, in bytes."""
 
     payloads: int
     query: int
-    """Of one query."""
+    """The share of one query."""
     queries_max: int
-    """At a time."""
+    """How many queries may run at a time."""
     record_cache: int
     block_cache: int
     write_buffers: int
@@ -47,7 +47,7 @@ class MemoryShares:
 
     @classmethod
     def of(cls, free_bytes: int, stores_bytes_max: int = STORES_BYTES_MAX) -> MemoryShares:
-        """`free_bytes`: what the node may still take when it starts."""
+        """Divide `free_bytes`, the memory that is available to the node when it starts."""
         queries_bytes = free_bytes // 3
         queries_max = min(max(queries_bytes // QUERY_BYTES_USUAL, 1), QUERIES_MAX)
         stores_bytes = min(free_bytes // 16, stores_bytes_max)

@@ -34,12 +34,12 @@ NONE_HERE: Final = "one node requires the cluster-secret, and the other one has 
 
 
 def _nonce(secret: ClusterSecret | None, rng: Random) -> bytes:
-    """Made with the secret, because `rng` alone could be foreseen from what it gave before."""
+    """Derived with the secret, because `rng` alone can be predicted from its earlier output."""
     return b"" if secret is None else secret.code("nonce", rng.randbytes(NONCE_BYTES))
 
 
 class Connecting:
-    """The side that greets."""
+    """The side that sends the Hello."""
 
     def __init__(self, secret: ClusterSecret | None, rng: Random, greeting: Hello) -> None:
         self._secret = secret
@@ -48,7 +48,7 @@ class Connecting:
         self._has_seen_proof = False
 
     def first(self) -> Hello:
-        """What to say first."""
+        """The first message to send."""
         greeting = self._greeting
         if self._secret is None:
             return greeting
@@ -64,7 +64,7 @@ class Connecting:
         )
 
     def answer(self, theirs: Proof) -> tuple[Proof, Hello] | None:
-        """What to say then; None when the other node does not know the secret."""
+        """The answer to the peer's proof. None if the peer does not know the secret."""
         secret, nonces = self._secret, self._nonce + theirs.nonce
         if secret is None or not compare_digest(theirs.code, secret.code("accepting", nonces)):
             return None
@@ -72,13 +72,13 @@ class Connecting:
         return Proof(b"", secret.code("connecting", nonces)), self._greeting
 
     def objection(self) -> str | None:
-        """Why a Welcome is not enough."""
+        """Why this node must reject a Welcome. None if it may accept one."""
         is_required = self._secret is not None and self._secret.is_required
         return MISSING if is_required and not self._has_seen_proof else None
 
 
 class Accepting:
-    """The side that is greeted."""
+    """The side that receives the Hello."""
 
     def __init__(self, secret: ClusterSecret | None, rng: Random) -> None:
         self._secret = secret
@@ -87,7 +87,7 @@ class Accepting:
         self._has_seen_proof = False
 
     def ask(self, greeting: Hello) -> Proof | Refused | None:
-        """What to answer to a Hello; None when it can be judged."""
+        """The answer to a Hello. None if the handshake can continue without another proof."""
         secret = self._secret
         says_nothing = not greeting.cluster_name
         is_required = secret is not None and secret.is_required
@@ -102,7 +102,7 @@ class Accepting:
         return Proof(self._nonce, secret.code("accepting", nonces))
 
     def check(self, theirs: Proof) -> Refused | None:
-        """Judge a proof; a Hello follows if it is right."""
+        """Check the peer's proof. A Hello follows a valid one."""
         if self._expected is None or not compare_digest(theirs.code, self._expected):
             return Refused(WRONG)
         self._has_seen_proof = True

@@ -14,14 +14,14 @@ nodes that cannot reach each other still consider each other alive.
 It doubts this node before it declares others dead:
 
   * it decides only after it has received a few gossips, or has had no contact for long;
-  * a late tick means that this node did not run: `gossip_time` does not count that time, and
+  * a late tick means that this node did not run: `gossip.time` does not count that time, and
     reduces the silence before the gap to half the threshold. It does so once per threshold: a node
     that is always slow detects failures late, but it detects them;
   * a node that receives no gossip stops its beat: if it can send but not receive, it is of no use;
   * nothing depends on wall clocks: `clock_skew` compares them for operators only.
 
-Invariants: the known beat of a life never goes down; the own state depends on the own phase only;
-a message carries at most one beat per member and a bounded number of leaderships.
+Invariants: the known beat of a generation never goes down; the own state depends on the own phase
+only; a message carries at most one beat per member and a bounded number of leaderships.
 
 Sans-io: the driver is `cluster.membership`, which passes monotonic time in seconds as `now`.
 """
@@ -43,15 +43,15 @@ from restate_node.types.options import GossipOptions
 ASK_EVERY_TICKS: Final = 5
 """A peer that has not been heard is asked this often, until it is heard or dead."""
 ASK_DOUBTED_EVERY_TICKS: Final = 2
-"""A peer that has been silent for half of the threshold is asked this often before it is accused:
-its answer comes back on the connection of the question, whatever became of its own connection.
+"""A peer that has been silent for half of the threshold is asked this often before it is declared
+dead. It answers on the connection of the request, so the state of its own one does not matter.
 """
 ASKED_PEERS_MAX: Final = 8
-"""Per tick; those left out are asked later."""
+"""Peers asked per tick. The others are asked later."""
 PROBE_DEAD_EVERY_TICKS: Final = 5
 """One dead peer gets a message this often, so that both sides notice the end of a network split."""
 URGENT_PEERS_MAX: Final = 32
-"""Urgent news goes to this many at once; rumour brings it to the rest."""
+"""Urgent news goes to this many peers at once. The others get it through gossip."""
 
 
 class FailureDetector:
@@ -89,7 +89,7 @@ class FailureDetector:
         return self._me.phase
 
     def is_lonely(self, now: float) -> bool:
-        """There are peers, and none has been heard for long: not before one of them is dead."""
+        """Whether there are peers, and all have long been silent. Never before one is dead."""
         ticks = max(self._options.loneliness_threshold, self._options.failure_threshold)
         limit = ticks * self._tick_s
         return bool(self._peers) and self._time.at(now) - self._received_at > limit
@@ -120,7 +120,7 @@ class FailureDetector:
     def members_changed(
         self, members: Iterable[GenerationalNodeId], now: float, unix_ms: int
     ) -> list[Effect]:
-        """The nodes configuration lists these lives; others are forgotten, new ones asked."""
+        """Use the members of the nodes configuration: ask new ones, and forget former ones."""
         at = self._time.at(now)
         before = self._peers
         self._peers = {}
@@ -158,13 +158,13 @@ class FailureDetector:
         return effects
 
     def own_disk(self, is_full: bool, now: float) -> None:
-        """What this node tells of its disk from now on."""
+        """Set the state of the disk that this node reports from now on."""
         self._note_disk(self._me.node.id, is_full, now)
 
     def tick(
         self, now: float, unix_ms: int, is_connected: Callable[[PlainNodeId], bool]
     ) -> list[Effect]:
-        """One tick has passed, or more if this node was away."""
+        """Process a tick. More time may have passed if this node was stalled."""
         for node, peer in self._peers.items():
             peer.is_connected = is_connected(node)
         if self._time.step(now):
@@ -184,7 +184,7 @@ class FailureDetector:
         return effects
 
     def enter(self, phase: Phase, now: float, unix_ms: int) -> list[Effect]:
-        """This node is ready, or about to leave. Going back is ignored."""
+        """Mark this node as ready or about to leave. An earlier phase is ignored."""
         if phase <= self._me.phase:
             return []
         self._me = Beat(self._me.node, self._me.instance_ts, self._me.beat, phase)
@@ -192,7 +192,7 @@ class FailureDetector:
         return [self._states_changed(), *self.flush(now, unix_ms)]
 
     def announce(self, leadership: Leadership) -> list[Effect]:
-        """This node knows of a new leader first hand. Call `flush` soon."""
+        """Record a new leader that this node has observed itself. Call `flush` soon."""
         if not self._leaders.merge([leadership]):
             return []
         return [LeadersChanged(self._leaders.snapshot())]

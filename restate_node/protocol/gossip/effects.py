@@ -28,7 +28,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class StatesChanged:
-    """The state of every member, this node included; `alive` are the lives to count on."""
+    """The state of every member, this node included. `alive` lists the living generations."""
 
     states: Mapping[PlainNodeId, NodeLiveness]
     alive: frozenset[GenerationalNodeId]

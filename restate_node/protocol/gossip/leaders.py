@@ -34,11 +34,11 @@ class LeaderTable:
         self._stretch_start = 0
 
     def snapshot(self) -> Mapping[PartitionId, Leadership]:
-        """All that is known, as it is now."""
+        """All leaderships that are known now."""
         return dict(self._by_partition)
 
     def merge(self, told: Iterable[Leadership]) -> bool:
-        """Take over what is newer; True if anything was."""
+        """Adopt the newer entries. Returns whether there were any."""
         changed = False
         for leadership in told:
             known = self._by_partition.get(leadership.partition)

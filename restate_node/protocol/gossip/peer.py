@@ -18,11 +18,11 @@ silent node whose connection stays open is probably busy, and its limit is three
 the node returns after a shorter silence, it counts as alive at once, because it still does its
 work.
 
-Probation keeps a node that comes and goes from taking work each time. It is for lives that this
-observer has declared dead for long: a restarted node is a new life, and a node seen by a newcomer
-for the first time has no record. A ready life of either kind is alive at once.
+Probation keeps an unstable node from taking work each time it returns. It applies to generations
+that this observer has long considered dead. A restarted node is a new generation, and a new
+observer has no history of any node. In both cases, a ready node counts as alive at once.
 
-Times here are *patient* seconds (see `gossip_time`). Driven by `gossip.FailureDetector`.
+Times here are *patient* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ BUSY_FACTOR: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class JudgingRules:
-    """How long before what, in seconds."""
+    """The time limits for changes of state, in seconds."""
 
     dead_after_s: float
     probation_s: float
-    """Also how long a node may be starting before it counts as alive all the same."""
+    """Also the time after which a node that is still starting counts as alive."""
 
     @property
     def busy_until_s(self) -> float:
-        """How long a node may be silent whose connection is open."""
+        """How long a node with an open connection may be silent."""
         return self.dead_after_s * BUSY_FACTOR
 
 
@@ -71,7 +71,7 @@ class PeerRecord:
 
     def __init__(self, node: GenerationalNodeId, at: float) -> None:
         self.seen_at: float | None = None
-        """Monotonic time of the last sign of any life, for people."""
+        """Monotonic time at which any generation was last heard, for operators."""
         self.is_connected = False
         """This node has an open connection to the other one."""
         self._begin(node, 0, at)
@@ -90,16 +90,16 @@ class PeerRecord:
 
     @property
     def is_heard(self) -> bool:
-        """This life has given a sign of itself."""
+        """Whether this generation of the node has been heard."""
         return self.heard_at is not None
 
     @property
     def silent_since(self) -> float:
-        """The last sign of this life, or when this node began to listen for one."""
+        """When this generation was last heard, or when this node began to wait for it."""
         return self._known_since if self.heard_at is None else self.heard_at
 
     def member_changed(self, node: GenerationalNodeId, at: float) -> None:
-        """The nodes configuration names this life; an older one than known is old news."""
+        """Adopt the generation from the nodes configuration, unless a newer one is known."""
         if node.generation > self.node.generation:
             self._begin(node, 0, at)
 
@@ -123,7 +123,7 @@ class PeerRecord:
         self.phase = max(self.phase, told.phase)
 
     def forgive(self, not_before: float) -> None:
-        """The observer was away: count no silence from before that moment, unless it was fatal."""
+        """Ignore silence before that time, as this node was stalled. A dead peer stays dead."""
         if self.state is NodeLiveness.DEAD:
             return
         self._known_since = max(self._known_since, not_before)
@@ -131,7 +131,7 @@ class PeerRecord:
             self.heard_at = max(self.heard_at, not_before)
 
     def judge(self, at: float, rules: JudgingRules, *, may_accuse: bool) -> bool:
-        """Form an opinion; True if it changed."""
+        """Decide the state of the peer. Returns whether it changed."""
         before = self.state
         if at - self.silent_since <= self._patience_s(rules):
             self.state = self._audible(at, rules)
@@ -166,5 +166,5 @@ class PeerRecord:
         return True
 
     def told(self) -> Beat:
-        """What to tell others of it."""
+        """The beat of this peer, to pass on to other nodes."""
         return Beat(self.node, self.instance_ts, self.beat, self.phase)

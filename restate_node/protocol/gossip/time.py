@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 STEP_TICKS_MAX: Final = 3
-"""A step longer than this many ticks means that this node itself was away."""
+"""A step longer than this many ticks means that this node itself was stalled."""
 
 
 class PatientTime:
@@ -32,7 +32,7 @@ class PatientTime:
         return self._elapsed + min(step, STEP_TICKS_MAX * self._tick_s)
 
     def step(self, now: float) -> bool:
-        """Move on; True if time was cut because the step came too late."""
+        """Advance the time. Returns True if the step came too late and was cut."""
         was_away = now - self._stepped_at > STEP_TICKS_MAX * self._tick_s
         self._elapsed = self.at(now)
         self._stepped_at = max(now, self._stepped_at)

@@ -38,7 +38,7 @@ _address_of: Final = attrgetter(
 
 
 class _Destination(NamedTuple):
-    """What neighbouring records usually share."""
+    """The parts of a call that neighbouring records usually share."""
 
     target: Target
     partition_key: int
@@ -49,7 +49,7 @@ class _Destination(NamedTuple):
 
 
 class CallFactory:
-    """Has the defaults of one stream. All methods raise StreamError or BadScope."""
+    """Creates calls with the defaults of one stream. All methods raise StreamError or BadScope."""
 
     def __init__(self, schema: Callable[[], Schema], options: HandlerDefaults, rng: Random) -> None:
         self._schema = schema
@@ -157,7 +157,7 @@ def _bucket(producer: bytes, series: int) -> int:
 
 
 def _passed_on(headers: Mapping[str, str]) -> dict[str, Header]:
-    """By their names in lower case. Sorted, because the maps of protobuf have a random order."""
+    """The headers by lower-case name. Sorted, because protobuf maps have a random order."""
     return {
         lower: Header(name, headers[name])
         for name in sorted(headers)

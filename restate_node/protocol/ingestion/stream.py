@@ -58,9 +58,9 @@ HEADER_OVERHEAD_BYTES: Final = 16
 class _Round:
     calls: list[OffsetCall] = field(default_factory=list[OffsetCall])
     window_bytes: int = 0
-    """As the producer sent them."""
+    """The size of the records as the producer sent them."""
     log_bytes: int = 0
-    """At most, with the defaults that each call repeats."""
+    """An upper bound of their size in the log, where each call repeats the defaults."""
 
 
 class IngestionStream:
@@ -80,7 +80,7 @@ class IngestionStream:
         self._writing: _Round | None = None
         self.committed: int | None = None
         self.held_bytes = 0
-        """Of the calls that are not committed."""
+        """The size of the calls that are not committed yet."""
 
     @property
     def has_round(self) -> bool:
@@ -128,7 +128,7 @@ class IngestionStream:
         ]
 
     def end_round(self) -> Acknowledgement:
-        """All batches of the round are in their logs."""
+        """End the round, once all its batches are in their logs."""
         written, self._writing = self._writing, None
         assert written is not None, "a round has begun"
         self.committed, _ = written.calls[-1]

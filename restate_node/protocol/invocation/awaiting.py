@@ -1,4 +1,4 @@
-"""Decides whether a waiting handler can go on: compares await points with arrived notifications.
+"""Decides whether a waiting handler can resume: compares await points with notifications.
 
     all of [completion 3, first of [signal 17, signal 18]]
 
@@ -38,11 +38,11 @@ from restate_node.types.journal import (
 
 
 class Arrival(Enum):
-    """What is known of a notification."""
+    """Whether a notification has arrived, and with which result."""
 
     PENDING = "pending"
     SUCCESS = "success"
-    """It is there, and is no failure: a value, or nothing to say."""
+    """It has arrived with a value or an empty result."""
     FAILURE = "failure"
 
 
@@ -50,11 +50,11 @@ Known: TypeAlias = Callable[[NotificationId], Arrival]
 
 
 class _Decided(Exception):
-    """A race is decided: the handler can go on, wherever in the tree that is."""
+    """A race is decided somewhere in the tree, so the handler can resume."""
 
 
 def is_runnable(point: AwaitPoint, known: Known) -> bool:
-    """The handler can go on with what is known."""
+    """Whether the handler can resume with the known notifications."""
     try:
         return _state(point, known) is not Arrival.PENDING
     except _Decided:
@@ -62,18 +62,18 @@ def is_runnable(point: AwaitPoint, known: Known) -> bool:
 
 
 def wakes(point: AwaitPoint, arrived: NotificationId, known: Known) -> bool:
-    """A notification that has just arrived ends the wait; `known` knows it already."""
+    """Whether a notification that has just arrived ends the wait. `known` already includes it."""
     return arrived == SignalIndex(CANCEL_SIGNAL) or is_runnable(point, known)
 
 
 def is_hopeless(point: AwaitPoint) -> bool:
-    """It could never go on: it waits for nothing, or for a race without children."""
+    """Whether the wait can never end: it awaits nothing, or a race without children."""
     waits_for_nothing = next(notifications(point), None) is None
     return waits_for_nothing or not is_runnable(point, lambda _: Arrival.SUCCESS)
 
 
 def notifications(point: AwaitPoint) -> Iterator[NotificationId]:
-    """All that is waited for, in the order of the tree."""
+    """All awaited notifications, in the order of the tree."""
     yield from _leaves(point)
     for nested in point.nested:
         yield from notifications(nested)
@@ -108,4 +108,4 @@ _DECIDES: dict[Combinator, set[Arrival]] = {
     Combinator.FIRST_SUCCEEDED_OR_ALL_FAILED: {Arrival.SUCCESS},
     Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED: {Arrival.FAILURE},
 }
-"""Which child decides a race at once."""
+"""The results of a child that decide a race at once."""

@@ -22,7 +22,7 @@ from restate_node.types.journal import AwaitPoint, CompletionId, Entry, MessageT
 
 
 class StepCodec(Protocol):
-    """Reading raises MalformedMessage."""
+    """Decodes the entries of steps. Its methods raise MalformedMessage."""
 
     def step_of(self, command: Entry) -> Step: ...
 
@@ -50,7 +50,7 @@ def open_step(
 
 
 def suspended_too_soon(step: Step) -> AttemptFailure:
-    """What an operator reads."""
+    """The failure of an attempt that has suspended with an open step."""
     name = f" {step.name!r}" if step.name else ""
     return AttemptFailure(
         ATTEMPT_FAILED,

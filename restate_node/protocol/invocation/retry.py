@@ -24,7 +24,7 @@ from restate_node.types.attempts import AttemptFailure, FailureBehavior
 from restate_node.types.options import OnAttemptsExhausted
 
 JITTER_SHARE: Final = 0.3
-"""A pause is up to this much longer, so that those who failed together do not return together."""
+"""A pause is up to this much longer, which spreads the retries of simultaneous failures."""
 
 WAIT_ASKED_MS_MAX: Final = 24 * 60 * 60 * 1000
 BUSY: Final = (429, 503)
@@ -45,9 +45,9 @@ class RetryPolicy:
 def wait_asked_for_ms(
     status: int, retry_after: str | None, date: str | None, now_ms: int
 ) -> int | None:
-    """What a service that has too much to do asks for in `Retry-After`: seconds or a moment. The
-    moment is compared with the `Date` of the answer if there is one, as clocks differ by more than
-    such a wait lasts. None: nothing that could be waited for.
+    """The wait that a busy service requests in `Retry-After`, as seconds or as a date. A date is
+    compared with the `Date` of the answer if there is one, because clocks may differ by more than
+    the wait. None if there is no usable wait.
     """
     if status not in BUSY or retry_after is None:
         return None
@@ -62,7 +62,7 @@ def wait_asked_for_ms(
 
 
 def _moment_ms(text: str) -> int | None:
-    """Of a date as HTTP writes it."""
+    """Parse an HTTP date."""
     try:
         return int(parsedate_to_datetime(text).timestamp() * 1000)
     except (ValueError, OverflowError):
@@ -71,7 +71,7 @@ def _moment_ms(text: str) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class RetryAfter:
-    """Try again, not sooner than in this time."""
+    """Try again after at least this time."""
 
     delay_ms: int
 
@@ -92,7 +92,7 @@ NextStep: TypeAlias = RetryAfter | PauseInvocation | Kill
 def next_step(
     policy: RetryPolicy, attempts: int, failure: AttemptFailure, jitter: float
 ) -> NextStep:
-    """After so many attempts in a row without progress, this one included.
+    """Decide what follows `attempts` attempts in a row without progress, this one included.
 
     `jitter` is a number in [0, 1), drawn by the caller.
     """
@@ -116,7 +116,7 @@ def _retry(policy: RetryPolicy, attempts: int, wanted_ms: int | None, jitter: fl
 
 
 def _pause_ms(policy: RetryPolicy, attempts: int) -> float:
-    """Compares exponents first: a thousand attempts are no number that a float can hold."""
+    """Compares exponents first, because the power for a thousand attempts overflows a float."""
     first, longest = policy.initial_ms, policy.max_interval_ms
     if first >= longest:
         return longest

@@ -9,12 +9,12 @@ What the SDK proposes is not in the journal before it is stored: the driver writ
 the partition, and calls `notify` or `acknowledge` when it comes back. Notifications are sent in the
 order of those calls, which is the order of the journal, as the SDK will see it again in a replay.
 
-Invariants: nothing is sent after `finish`, nor to an SDK that takes a request and then responds;
-the first End, Suspension, Error or violation is the last event, whatever bytes follow; what was
-proposed before it in the same bytes is an event before it.
+Invariants: nothing is sent after `finish`, or after the opening if the SDK is not bidirectional.
+The first End, Suspension, Error or violation is the last event, whatever bytes follow. Entries that
+precede it in the same bytes are reported before it.
 
-Driven by the invoker of a partition's leader. The bytes are those of `wire.service_control`, which
-is given as the `codec`: protocol and wire do not know each other.
+Driven by the invoker of a partition's leader. It passes `wire.service_control` as the `codec`,
+because `protocol` and `wire` do not import each other.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ class SessionOptions:
 
 @dataclass(frozen=True, slots=True)
 class EntriesProposed:
-    """Entries for the journal, in order. `acknowledge` are the indexes of those commands whose
-    storing the SDK wants to hear of (versions 5 and 6).
+    """Entries for the journal, in order. `acknowledge` are the indexes of the commands for which
+    the SDK wants an acknowledgement once they are stored (versions 5 and 6).
     """
 
     entries: list[Entry]
@@ -71,14 +71,14 @@ class Awaiting:
 
 @dataclass(frozen=True, slots=True)
 class AttemptSuspended:
-    """The attempt is over; the next one begins when the await point can go on."""
+    """The attempt is over. The next one begins when the await point is runnable."""
 
     point: AwaitPoint
 
 
 @dataclass(frozen=True, slots=True)
 class AttemptEnded:
-    """The handler is through; how it ended is in the Output command."""
+    """The handler has finished. Its outcome is in the Output command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ SessionEvent: TypeAlias = (
 
 
 class FrameReader(Protocol):
-    """Takes pieces of a stream, gives the frames that they complete."""
+    """Receives pieces of a stream, and returns the frames that they complete."""
 
     def receive(self, data: bytes) -> Iterator[ServiceFrame]: ...
 
@@ -133,7 +133,7 @@ class ServiceCodec(StepCodec, Protocol):
 
 
 class _Phase(Enum):
-    """What may happen yet."""
+    """Which sides may still send."""
 
     NEW = "new"
     OPEN = "open"
@@ -144,7 +144,7 @@ class _Phase(Enum):
 
 
 class Session:
-    """One attempt; made for it, thrown away after it."""
+    """The state of one attempt. It is never reused."""
 
     def __init__(
         self, begin: SessionBegin, codec: ServiceCodec, options: SessionOptions | None = None
@@ -159,17 +159,17 @@ class Session:
         self._commands = sum(is_command(entry.kind) for entry in begin.journal)
         self._runs_to_acknowledge: set[int] = set()
         self._steps = [entry for entry in begin.journal if entry.kind in _STEP_KINDS]
-        """Run commands and their results, but for those results that this attempt brings."""
+        """Run commands and their results, except the results from this attempt."""
         self._ended_steps: set[int] = set()
 
     @property
     def is_over(self) -> bool:
-        """The last event was given out."""
+        """Whether the session has returned its last event."""
         return self._phase is _Phase.OVER
 
     @property
     def may_send(self) -> bool:
-        """`notify` and `acknowledge` still reach the SDK."""
+        """Whether `notify` and `acknowledge` still reach the SDK."""
         return self._phase is _Phase.OPEN
 
     def opening(self) -> Iterator[bytes]:
@@ -179,12 +179,12 @@ class Session:
         assert self._phase is _Phase.NEW, "a session opens once"
         self._phase = _Phase.OPEN if self._begin.is_bidirectional else _Phase.LISTENING
         pieces = self._opening_pieces(self._begin)
-        # May be large, and an attempt long.
+        # The journal may be large, and the attempt may run for long.
         self._begin = replace(self._begin, journal=(), state=())
         return _chunks(pieces, self._options.chunk_bytes)
 
     def receive(self, data: bytes) -> list[SessionEvent]:
-        """Bytes of the SDK; at most one Proposed, then at most one other event."""
+        """Process bytes of the SDK. Returns at most one Proposed, then at most one other event."""
         assert self._phase is not _Phase.NEW, "an SDK does not speak first"
         if self.is_over:
             return []
@@ -199,7 +199,7 @@ class Session:
         return batch.events()
 
     def stream_ended(self) -> list[SessionEvent]:
-        """The SDK's stream is at its end, or broken."""
+        """Process the end or the failure of the SDK's stream."""
         if self.is_over:
             return []
         where = "" if self._reader.is_between_frames else ", within a message"
@@ -214,8 +214,8 @@ class Session:
         ]
 
     def notify(self, entry: Entry) -> bytes:
-        """What to send for a notification that is stored now; empty when it can no longer be sent:
-        then it is part of the next attempt's journal.
+        """The bytes to send for a stored notification. Empty if it can no longer be sent: the next
+        attempt then gets it in its journal.
         """
         if not self.may_send:
             return b""
@@ -227,11 +227,11 @@ class Session:
         return self._codec.entry_head(entry) + entry.payload
 
     def acknowledge(self, command_index: int) -> bytes:
-        """What to send for a command that is stored now and was to be acknowledged."""
+        """The bytes that acknowledge a stored command."""
         return self._codec.command_ack_frame(command_index) if self.may_send else b""
 
     def finish(self) -> None:
-        """Nothing more will be sent: an SDK that waits suspends when its request has ended."""
+        """Send nothing more. A waiting SDK suspends when its request ends."""
         assert self._phase is not _Phase.NEW, "nothing was sent yet"
         if self._phase is _Phase.OPEN:
             self._phase = _Phase.LISTENING
@@ -300,7 +300,7 @@ _CUT_SHORT = "the service closed its stream before the handler ended, suspended 
 
 
 def violation(error: MalformedMessage) -> AttemptFailure:
-    """What an operator reads of bytes that an SDK should not have sent."""
+    """The failure of an attempt in which the SDK has violated the protocol."""
     if isinstance(error, MessageTooLarge):
         # The next attempt would send it again.
         return AttemptFailure(
@@ -315,7 +315,7 @@ def violation(error: MalformedMessage) -> AttemptFailure:
 
 
 class _Batch:
-    """What one piece of the SDK's stream comes to."""
+    """The results of one piece of the SDK's stream."""
 
     def __init__(self) -> None:
         self._entries: list[Entry] = []
@@ -323,7 +323,7 @@ class _Batch:
         self.last: SessionEvent | None = None
 
     def add(self, entry: Entry) -> None:
-        """A hint from before it is out of date."""
+        """Add an entry, which makes an earlier hint obsolete."""
         self._entries.append(entry)
         self.last = None
 

@@ -12,7 +12,7 @@ Candidates are log servers in storage state read-write. Those with a full disk a
 others can form a write quorum. Invariants: the result contains a write quorum. The same input gives
 the same nodeset, also if that nodeset is passed as the previous one.
 
-Used by all code that extends a chain, and by `log_placement`.
+Used by all code that extends a chain, and by `protocol.log.placement`.
 """
 
 from __future__ import annotations

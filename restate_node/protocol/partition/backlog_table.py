@@ -46,7 +46,7 @@ def read_backlog(tables: TableReader, producer: bytes) -> Backlog:
 
 
 def waiting_calls(tables: TableReader) -> int:
-    """Of all producers. Reads one row for each that has a backlog."""
+    """Count the waiting calls of all producers. Reads one row per backlog."""
     return sum(_decode(row, Backlog).calls for _, row in rows_of(tables, BACKLOG))
 
 

@@ -62,7 +62,7 @@ class Accepted:
 
     invocation: RawInvocationId
     random_seed: int
-    """Of this call. It distinguishes submissions with the same id."""
+    """The seed of this call. It distinguishes submissions with the same id."""
     is_new: bool
     start_at_ms: int | None
 
@@ -112,8 +112,8 @@ class RunAgainNow:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """Entries of a run are in the journal: `entries` are in it by now, `commands` of these are
-    commands, and the notifications are new, in the order in which a handler must see them.
+    """Entries of a run were stored. The journal now has `entries` entries, of which `commands` are
+    commands. The notifications are the new ones, in the order in which a handler must see them.
     `is_report`: they were in a report of the run.
     """
 

@@ -5,10 +5,10 @@
     invoked   Greeter/greet   5 8 9          in memory
                               ▲ merged: 1 2 3 4 …
 
-There are two such orders: by the time of creation, and by that of the last change. A group knows a
-time before which and one after which none of its members stands. So the merge reads only groups
-whose turn can have come. And it knows how long its members took at most: what ended in the last
-hour was not created much earlier.
+There are two such orders: by the time of creation, and by that of the last change. A group stores a
+lower and an upper bound of its members' times, so the merge reads a group only when it reaches that
+range. A group also stores the longest duration of its members: an invocation that ended in the last
+hour was created at most that much earlier.
 
 `invocation_index` keeps the groups.
 """
@@ -33,9 +33,9 @@ WALK_ROWS: Final = (4, 16, 64)
 """Members read at a time: few of each group at first, since most lists are short."""
 
 _MEMBER: Final = {True: INDEX + b"\x02", False: INDEX + b"\x03"}
-"""By creation, or by the last change."""
+"""The key prefixes of members: by creation (True), or by the last change (False)."""
 _OF_KEY: Final = INDEX + b"\x04"
-"""An id begins with the hash of the key, so the invocations of one key stand together."""
+"""An id begins with the hash of the key, so the invocations of one key are adjacent."""
 PARTITION_KEY_BYTES: Final = 8
 _GROUP_NUMBER: Final = struct.Struct(">I")
 _TIME: Final = struct.Struct(">Q")
@@ -52,12 +52,12 @@ class Traits(NamedTuple):
     service: str
     handler: str
     deployment: str | None = None
-    """On which they have begun."""
+    """The deployment on which the invocations have begun."""
     is_scoped: bool = False
 
 
 class Place(msgspec.Struct, frozen=True, gc=False):
-    """Where an invocation stands."""
+    """The position of an invocation in the index."""
 
     traits: Traits
     created_at_ms: int
@@ -67,19 +67,19 @@ class Place(msgspec.Struct, frozen=True, gc=False):
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):
-    """Its rows have its number. The times are bounds of its members, included."""
+    """A group, whose number is in the keys of its rows. The times bound its members, inclusive."""
 
     number: int
     size: int = 0
     oldest_ms: int = 0
     newest_ms: int = 0
     longest_ms: int = 0
-    """If they have ended: the most that one of them took."""
+    """The longest duration of a member, if the members have ended."""
     first_change_ms: int = 0
     last_change_ms: int = 0
 
     def with_member(self, place: Place) -> Group:
-        """One more."""
+        """The group with one more member."""
         created_at_ms, modified_at_ms = place.created_at_ms, place.modified_at_ms
         times = created_at_ms, created_at_ms, place.lasted_ms, modified_at_ms, modified_at_ms
         if self.size:
@@ -93,18 +93,18 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
         return Group(self.number, self.size + 1, *times)
 
     def without_member(self) -> Group:
-        """One less."""
+        """The group with one member less."""
         return msgspec.structs.replace(self, size=self.size - 1)
 
 
 class InvokedGroup(Group, frozen=True):
-    """One without rows."""
+    """A group that is kept in memory and has no rows."""
 
     places: Mapping[RawInvocationId, Place] = {}
 
     @staticmethod
     def of(places: Mapping[RawInvocationId, Place]) -> InvokedGroup:
-        """These invocations, at least one."""
+        """The group of these invocations. There must be at least one."""
         created = [place.created_at_ms for place in places.values()]
         changed = [place.modified_at_ms for place in places.values()]
         times = min(created), max(created), 0, min(changed), max(changed)
@@ -112,7 +112,7 @@ class InvokedGroup(Group, frozen=True):
 
 
 def place_of(invocation: RawInvocationId, row: bytes) -> Place | None:
-    """None if lists must not show it. Raises CorruptTable, NewerFormat."""
+    """The place of an invocation; None if lists must hide it. Raises CorruptTable, NewerFormat."""
     record = decode_invocation(invocation, row)
     if record.is_forgotten:
         return None
@@ -156,25 +156,25 @@ class Order(NamedTuple):
 
     newest_first: bool
     by_creation: bool = True
-    """Or by the last change."""
+    """If False, members are ordered by their last change."""
 
     def bounds(self, group: Group) -> tuple[int, int]:
-        """No member stands before the first, or behind the second."""
+        """The lower and the upper bound of the members' times."""
         if self.by_creation:
             return group.oldest_ms, group.newest_ms
         return group.first_change_ms, group.last_change_ms
 
     def nearest(self, group: Group) -> int:
-        """The bound from which the list comes."""
+        """The bound at which the list begins."""
         return self.bounds(group)[self.newest_first]
 
     def turn(self, member: Member) -> int:
-        """The lower, the earlier it comes."""
+        """The sort key of a member: lower values come first."""
         place = member.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(member.invocation, "big")
         return -place if self.newest_first else place
 
     def first_turn(self, group: Group) -> int:
-        """No member comes earlier."""
+        """A lower bound of the sort keys of the group's members."""
         edge = b"\xff" * RAW_ID_BYTES if self.newest_first else b""
         return self.turn(Member(self.nearest(group), RawInvocationId(edge)))
 
@@ -186,7 +186,7 @@ def members(
     after: Member | None = None,
     period_of: Callable[[Group], Period] = lambda _: ALWAYS,
 ) -> Iterator[Member]:
-    """The invocations of these groups behind `after`; of each group, those of a period."""
+    """The members of these groups that follow `after`, each group limited to its period."""
     waiting = sorted((group for group in groups if group.size), key=order.nearest)
     if not order.newest_first:
         waiting.reverse()
@@ -214,7 +214,7 @@ def members(
 def _walk(
     tables: IndexReader, group: Group, order: Order, period: Period, after: Member | None
 ) -> Iterator[Member]:
-    """Ends after as many members as the group has: behind the last there may be deleted rows."""
+    """Stops at the group's count of members, because deleted rows may follow the last one."""
     prefix = _MEMBER[order.by_creation] + _GROUP_NUMBER.pack(group.number)
     start, end = prefix + _TIME.pack(period.from_ms), prefix + _TIME.pack(period.before_ms)
     if after is not None:
@@ -254,9 +254,8 @@ def _walk_invoked(
 def one_of_each_key(
     tables: IndexReader, traits: Traits, group: Group, after: bytes = b""
 ) -> Iterator[RawInvocationId]:
-    """An invocation for each key, of a group of those that have ended; `after` is the last.
-    Of a service without keys, there is one for all. Scoped ids do not tell their key, so
-    all of them come.
+    """One invocation per key from a group of ended invocations, continuing after `after`. A service
+    without keys gives only one. Scoped ids do not identify their key, so all of them are returned.
     """
     if not traits.kind.is_keyed:
         found = members(tables, [group], Order(newest_first=False)) if not after else ()
@@ -272,7 +271,7 @@ def one_of_each_key(
 
 
 def member_keys(group: Group, place: Place, invocation: bytes) -> list[bytes]:
-    """Of the rows of a member."""
+    """The keys of a member's rows."""
     keys = [
         _MEMBER[True] + _PLACE.pack(group.number, place.created_at_ms) + invocation,
         _MEMBER[False] + _PLACE.pack(group.number, place.modified_at_ms) + invocation,

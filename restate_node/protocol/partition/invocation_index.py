@@ -10,8 +10,8 @@ A group holds the invocations that agree in all `Traits` (`invocation_groups`). 
 over groups, and the newest of some groups are found by merging their ends, however many others
 there are.
 
-Those that are invoked have no rows here, but are in memory (`invoked_now`). When the store is
-opened, they are read from the table of running invocations, in steps.
+Running invocations have no rows here, but are in memory (`invoked_now`). When the store is opened,
+they are read from the table of running invocations, in steps.
 
 The rows are derived from those of invocations, in the same write, and belong to one replica:
 the numbers of groups differ between replicas, and no comparison of replicas looks at them. A
@@ -61,7 +61,7 @@ from restate_node.types.invocations import RawInvocationId
 from restate_node.types.offsets import Lsn
 
 VERSION: Final = 7
-"""Of these rows; others are built anew."""
+"""The version of these rows. An index of another version is rebuilt."""
 
 _COVER: Final = INDEX + b"\x00"
 _GROUP: Final = INDEX + b"\x01"
@@ -71,12 +71,12 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """What a write adds to the index, what it makes of groups, and up to where it is then built."""
+    """The effect of a write on the index: its rows, its groups, and how far it is built."""
 
     mutations: list[Mutation]
     groups: dict[Traits, Group]
     invoked: dict[bytes, bytes | None]
-    """By key; None: it is no longer."""
+    """The rows of running invocations by key. None for one that no longer runs."""
     built: bytes
 
 
@@ -87,13 +87,13 @@ class InvocationIndex:
     """The index of one store: its groups, and up to which invocation it is built."""
 
     def __init__(self, tables: TableReader, applied: Lsn) -> None:
-        """As the rows say; raises CorruptTable."""
+        """Load the index from its rows. Raises CorruptTable."""
         self._built = b""
-        """Invocations whose keys are below are in the index."""
+        """The index contains the invocations whose keys are below this one."""
         self._stored: dict[Traits, Group] = {}
         self._invoked = InvokedNow()
         self._unread: bytes | None = None
-        """Where the rest of the running invocations begins, which are not in memory yet."""
+        """Where to continue reading the running invocations into memory."""
         if applied == 0 or _read_covered(tables) == applied:
             self._built = LAST_KEY
             self._stored = _read_groups(tables)
@@ -102,35 +102,33 @@ class InvocationIndex:
 
     @property
     def groups(self) -> Mapping[Traits, Group]:
-        """All, as they are now."""
+        """All current groups."""
         return {**self._stored, **self._invoked.groups()}
 
     @property
     def stored_groups(self) -> Mapping[Traits, Group]:
-        """All but those of invoked ones, which take time to compute."""
+        """All groups except those of running invocations, which take time to compute."""
         return self._stored
 
     @property
     def is_complete(self) -> bool:
-        """It may be asked."""
+        """Whether the index can answer queries."""
         return self.is_built and self._unread is None
 
     @property
     def is_built(self) -> bool:
-        """All rows are there."""
+        """Whether all rows of the index are written."""
         return self._built == LAST_KEY
 
     @property
     def has_begun(self) -> bool:
-        """Its rows are its own. Before, there may be some that are out of date."""
+        """Whether the build has begun. Until then the store may contain outdated index rows."""
         return self._built != b""
 
     def change(
         self, mutations: Iterable[Mutation], before: Callable[[bytes], bytes | None], applied: Lsn
     ) -> Change:
-        """What these mutations of invocations mean for the index. `before` gives the rows that they
-        replace.
-        """
+        """The change of the index for these mutations. `before` returns the rows they replace."""
         change = Change([], {}, {}, self._built)
         for key, value in mutations:
             if key < self._built:
@@ -141,7 +139,7 @@ class InvocationIndex:
         return change
 
     def written(self, change: Change) -> None:
-        """The change is in the store."""
+        """Record that the change is in the store."""
         self._stored |= change.groups
         self._built = change.built
         for key, row in change.invoked.items():
@@ -163,7 +161,7 @@ class InvocationIndex:
         self._unread = None if is_last else found[-1]
 
     def build(self, tables: TableReader, rows_max: int, applied: Lsn) -> Change:
-        """The next step. The write of the first MUST begin by deleting all rows of the index."""
+        """The next step of the build. The first write MUST begin by deleting all index rows."""
         start = max(self._built, INVOCATION)
         rows = tables.scan(start, successor(INVOCATION), rows_max=rows_max)
         change = Change([], {}, {}, rows[-1][0] + b"\x00" if rows else LAST_KEY)
@@ -183,7 +181,7 @@ class InvocationIndex:
         before: Callable[[bytes], bytes | None],
         after: bytes | None,
     ) -> None:
-        """Most writes only tell how long the journal of an invoked one is: this has to be cheap."""
+        """Most writes only change the journal length of a running invocation: keep that cheap."""
         is_invoked = after is not None and stage_of(key, after) == Stage.INVOKED
         was_invoked = key in self._invoked
         if is_invoked or was_invoked:
@@ -206,7 +204,7 @@ class InvocationIndex:
                 change.mutations.append(Mutation(row, b""))
 
     def _group(self, change: Change, traits: Traits) -> Group:
-        """As the change leaves it so far."""
+        """The group, with the change so far applied."""
         group = change.groups.get(traits) or self._stored.get(traits)
         if group is None:
             number = len(self._stored) + len(change.groups.keys() - self._stored.keys())
@@ -221,11 +219,11 @@ class InvocationIndex:
 
 
 def _nothing(_: bytes) -> None:
-    """What a row replaces that is not in the index yet."""
+    """A row that is not in the index yet replaces nothing."""
 
 
 def _place(key: bytes, row: bytes | None) -> Place | None:
-    """None if it has no rows here."""
+    """The place of an invocation. None if it has no rows in the index."""
     return None if row is None else place_of(RawInvocationId(key[KIND_BYTES:]), row)
 
 

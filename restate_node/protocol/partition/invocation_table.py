@@ -1,4 +1,4 @@
-"""Rows of invocations: where each is in its life.
+"""Rows of invocations: the stage that each has reached.
 
               ┌──────────┐ due   ┌─────────┐ key is free   ┌─────────┐  waits   ┌───────────┐
     call ───▶ │SCHEDULED ├──────▶│ INBOXED ├──────────────▶│ INVOKED │─────────▶│ SUSPENDED │
@@ -115,7 +115,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     """Since format 2. Release 0.1.0 ignores it."""
 
     def with_(self, **changes: Any) -> InvocationRecord:
-        """The same with other fields."""
+        """A copy with these fields changed."""
         return msgspec.structs.replace(self, **changes)
 
     @property
@@ -127,7 +127,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
     @property
     def has_begun(self) -> bool:
-        """Not before its handler may have done anything."""
+        """Whether the handler may have done anything yet."""
         return self.stage not in (Stage.SCHEDULED, Stage.INBOXED)
 
     def stands_for(self, random_seed: int) -> bool:
@@ -143,7 +143,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
 
 class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Of a record."""
+    """The first fields of a record."""
 
     stage: int
 
@@ -166,7 +166,7 @@ def find_invocation(tables: TableReader, invocation: RawInvocationId) -> Invocat
 
 
 def write_invocation(invocation: RawInvocationId, record: InvocationRecord | None) -> Mutation:
-    """None forgets it."""
+    """Write the record, or delete it with None."""
     value = None if record is None else _encode(record)
     return Mutation(INVOCATION + invocation, value)
 
@@ -180,7 +180,7 @@ def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationReco
 
 
 def stage_of(key: bytes, raw: bytes) -> int:
-    """Of the row with this key, for much less than all of it. Raises CorruptTable, NewerFormat."""
+    """The stage of a row, without decoding all of it. Raises CorruptTable, NewerFormat."""
     try:
         return _beginning_decoder.decode(raw).stage
     except UNDECODABLE as error:
@@ -197,12 +197,12 @@ def _unreadable(invocation: RawInvocationId, error: Exception) -> Exception:
 
 
 def write_running(invocation: RawInvocationId, is_running: bool) -> Mutation:
-    """Keep the list of what the leader has to run."""
+    """Add an invocation to those that the leader has to run, or remove it."""
     return Mutation(RUNNING + invocation, b"" if is_running else None)
 
 
 def running(tables: TableReader, after: bytes = b"", rows_max: int = 64) -> list[RawInvocationId]:
-    """The next of those that the leader has to run; there may be hundreds of thousands."""
+    """A page of the invocations that the leader has to run. There may be hundreds of thousands."""
     start = RUNNING + after + b"\x00" if after else RUNNING
     rows = tables.scan(start, successor(RUNNING), rows_max=rows_max)
     return [RawInvocationId(key[KIND_BYTES:]) for key, _ in rows]

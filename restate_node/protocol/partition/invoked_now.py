@@ -16,25 +16,25 @@ from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.types.invocations import RawInvocationId
 
 UNREAD_MAX: Final = 256
-"""So a query never has to read more at once."""
+"""A query never has to decode more rows than this at once."""
 
 
 class InvokedNow:
-    """Of one partition, by the keys of their rows."""
+    """The running invocations of one partition, by the keys of their rows."""
 
     def __init__(self) -> None:
         self._rows: dict[bytes, bytes] = {}
         self._unread: set[bytes] = set()
         self._read: dict[bytes, Place] = {}
-        """The others."""
+        """The invocations whose rows were decoded."""
         self._groups: dict[Traits, dict[RawInvocationId, Place]] = {}
-        """The same."""
+        """The same invocations, by group."""
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._rows
 
     def note(self, key: bytes, row: bytes | None) -> None:
-        """It is invoked, with this row; None: no longer."""
+        """Record the row of a running invocation, or None if it no longer runs."""
         if (place := self._read.pop(key, None)) is not None:
             group = self._groups[place.traits]
             del group[_invocation(key)]
@@ -50,7 +50,7 @@ class InvokedNow:
             self._read_all()
 
     def groups(self) -> dict[Traits, InvokedGroup]:
-        """All that have members."""
+        """All groups that have members."""
         self._read_all()
         return {traits: InvokedGroup.of(places) for traits, places in self._groups.items()}
 

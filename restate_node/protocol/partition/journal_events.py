@@ -38,7 +38,7 @@ def paused_by_hand(
 def failure_of_pause(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> dict[str, Any] | None:
-    """What the event tells of why it is paused; None: nothing had failed."""
+    """The failure in the event of the pause. None if nothing had failed."""
     last = read_event(tables, invocation, record.events - 1) if record.events else None
     if last is None or last.kind != PAUSED:
         return None

@@ -40,7 +40,7 @@ class JournalRow:
 
 
 class EventRecord(msgspec.Struct, frozen=True, array_like=True):
-    """What happened behind the entry of that index; a JSON text."""
+    """An event that happened after the entry with that index. Its content is JSON."""
 
     after_index: int
     at_ms: int
@@ -67,7 +67,7 @@ def read_entry(tables: TableReader, invocation: RawInvocationId, index: int) -> 
 def peek_entry(
     tables: TableReader, invocation: RawInvocationId, index: int, bytes_max: int
 ) -> bytes:
-    """How the payload of an entry begins; empty when there is none."""
+    """The first bytes of an entry's payload. Empty if there is none."""
     raw = tables.get(_entry_key(invocation, index)) or b""
     return raw[_HEAD.size : _HEAD.size + bytes_max]
 
@@ -139,7 +139,7 @@ def without_journal(tables: TableReader, invocation: RawInvocationId) -> list[Mu
 
 
 def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:
-    """A row as it was scanned. Raises CorruptTable."""
+    """Decode a row from a scan. Raises CorruptTable."""
     invocation, index = place_of_entry(key)
     return invocation, _row(invocation, index, value)
 
@@ -150,7 +150,7 @@ def time_and_size(key: bytes, value: bytes) -> tuple[int, int]:
 
 
 def place_of_entry(key: bytes) -> tuple[RawInvocationId, int]:
-    """Whose entry a row is, and which. Raises CorruptTable."""
+    """The invocation and the index in the key of an entry. Raises CorruptTable."""
     start = len(ENTRY)
     if len(key) != start + RAW_ID_BYTES + _INDEX.size:
         raise CorruptTable(f"malformed key {key.hex()} of a journal entry")

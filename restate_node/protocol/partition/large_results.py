@@ -1,4 +1,4 @@
-"""Large results of invocations, which lie beside their rows.
+"""Large results of invocations, which are stored in separate rows.
 
     iv | invocation     0xc1, then the record with an empty result
     xr | invocation     the result
@@ -29,7 +29,7 @@ _MARK: Final = b"\xc1"
 
 
 def result_key(key: bytes) -> bytes:
-    """Where the result of the invocation with that row lies."""
+    """The key of the result that belongs to this row of an invocation."""
     return RESULT + key[KIND_BYTES:]
 
 

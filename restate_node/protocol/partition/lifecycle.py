@@ -217,8 +217,8 @@ def add_notification(
 def arrivals(
     rows: TableReader, codec: JournalCodec, invocation: RawInvocationId, told: int
 ) -> Known:
-    """What the journal knows of each notification. `told` is the number of entries that the SDK has
-    read: repeatable signals among them count as consumed.
+    """Looks up notifications in the journal. `told` is the number of entries that the SDK has read:
+    repeatable signals among them count as consumed.
     """
 
     def known(identity: NotificationId) -> Arrival:

@@ -51,7 +51,7 @@ def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutati
 
 
 def without_promises(tables: TableReader, owner: StateOwner) -> list[Mutation]:
-    """Forget all of a workflow."""
+    """Delete all promises of a workflow."""
     prefix = owner_prefix(PROMISE, owner)
     return [Mutation(key, None) for key, _ in rows_of(tables, prefix)]
 

@@ -49,7 +49,7 @@ class StatePatch(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """A place in an inbox; without an invocation it is that of a state patch."""
+    """A position in an inbox. Without an invocation, it belongs to a state patch."""
 
     owner: StateOwner
     number: int
@@ -72,12 +72,12 @@ def write_lock(owner: StateOwner, holder: RawInvocationId | None) -> Mutation:
 
 
 def write_inbox(owner: StateOwner, number: int, invocation: RawInvocationId | None) -> Mutation:
-    """Take a place, or leave it."""
+    """Add an invocation to the inbox, or clear the position with None."""
     return Mutation(_place(INBOX, owner, number), invocation)
 
 
 def write_patch(owner: StateOwner, number: int, patch: StatePatch) -> tuple[Mutation, Mutation]:
-    """Take a place for a state patch."""
+    """Add a state patch to the inbox."""
     return (
         Mutation(_place(INBOX, owner, number), _NO_INVOCATION),
         Mutation(_place(STATE_PATCH, owner, number), _encode(patch)),
@@ -85,7 +85,7 @@ def write_patch(owner: StateOwner, number: int, patch: StatePatch) -> tuple[Muta
 
 
 def without_patch(owner: StateOwner, number: int) -> tuple[Mutation, Mutation]:
-    """Leave that place."""
+    """Remove a state patch from the inbox."""
     return (
         Mutation(_place(INBOX, owner, number), None),
         Mutation(_place(STATE_PATCH, owner, number), None),
@@ -104,7 +104,7 @@ def read_patch(tables: TableReader, owner: StateOwner, number: int) -> StatePatc
 
 
 def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> Waiting | None:
-    """The first in the inbox behind that number."""
+    """The first entry of the inbox after that number."""
     end = successor(owner_prefix(INBOX, owner))
     for key, value in tables.scan(_place(INBOX, owner, after + 1), end, rows_max=1):
         return decode_waiting(key, value)

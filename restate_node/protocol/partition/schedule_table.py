@@ -33,7 +33,7 @@ def address_of(name: str) -> RawInvocationId:
 
 
 def write_schedule(name: str, record: ScheduleRecord | None) -> tuple[Mutation, ...]:
-    """None removes it."""
+    """Write the schedule, or delete it with None."""
     return (
         Mutation(SCHEDULE + name.encode(), None if record is None else _encode(record)),
         Mutation(SCHEDULE_NAME + address_of(name), None if record is None else name.encode()),

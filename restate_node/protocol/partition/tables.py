@@ -74,7 +74,7 @@ DEDUP: Final = b"de"
 MACHINE: Final = b"fs"
 STATE: Final = b"st"
 OWN: Final = b"x"
-"""Of one replica, and no part of the state."""
+"""The prefix of rows that belong to one replica, and are not part of the state."""
 INDEX: Final = b"xi"
 _INBOX_NUMBER: Final = 0
 _OUTBOX_NUMBER: Final = 1
@@ -207,7 +207,7 @@ class DurablePoint:
 
 
 def read_durable_point(tables: TableReader, partition: PartitionId) -> DurablePoint | None:
-    """The highest that was recorded; None before the first."""
+    """The highest recorded point. None if there is none yet."""
     raw = tables.get(_machine_key(partition, _DURABILITY))
     if raw is None:
         return None
@@ -224,7 +224,7 @@ def write_durable_point(partition: PartitionId, point: DurablePoint) -> Mutation
 
 
 def read_format(tables: TableReader, partition: PartitionId) -> int:
-    """Rows may have forms of that format (`types.data_format`), and of those before it."""
+    """The newest format (`types.data_format`) that the rows may use."""
     return max(int(Format.FIRST), _read_number(tables, partition, _FORMAT))
 
 
@@ -234,7 +234,7 @@ def write_format(partition: PartitionId, written: int) -> Mutation:
 
 
 def read_inbox_number(tables: TableReader, partition: PartitionId) -> int:
-    """The number that the next one in an inbox gets."""
+    """The number for the next entry of an inbox."""
     return _read_number(tables, partition, _INBOX_NUMBER)
 
 
@@ -259,7 +259,7 @@ def read_large_values(tables: TableReader, partition: PartitionId) -> int:
 
 
 def write_large_values(partition: PartitionId, count: int) -> Mutation:
-    """Remember their number."""
+    """Store the number of large values."""
     return Mutation(_machine_key(partition, _LARGE_VALUES), _U64.pack(count))
 
 
@@ -324,7 +324,7 @@ def read_state(tables: TableReader, owner: StateOwner, name: str) -> bytes | Non
 
 
 def owner_prefix(kind: bytes, owner: StateOwner) -> bytes:
-    """What the keys of an owner's rows begin with."""
+    """The key prefix of an owner's rows."""
     key_hash, key = owner.partition_key, owner.key.encode()
     if owner.scope is not None:
         key_hash = partition_key_of_key(owner.key)
@@ -333,7 +333,7 @@ def owner_prefix(kind: bytes, owner: StateOwner) -> bytes:
 
 
 def service_prefix(kind: bytes, key_hash: int, service: str) -> bytes:
-    """What the rows of one key of a service begin with, in all scopes and in none."""
+    """The prefix of the rows for one key of a service, with any scope or without one."""
     name = service.encode()
     return b"".join((kind, _U64.pack(key_hash), _LENGTH.pack(len(name)), name))
 
@@ -377,7 +377,7 @@ def all_rows(tables: TableReader) -> Iterator[tuple[bytes, bytes]]:
 
 
 def rows_of(tables: TableReader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Rows whose keys begin so, in key order."""
+    """The rows with this key prefix, in key order."""
     return rows_between(tables, prefix, successor(prefix))
 
 
@@ -391,6 +391,6 @@ def rows_between(
 
 
 def successor(prefix: bytes) -> bytes:
-    """The first key after all keys with that prefix; a kind never is all ones."""
+    """The first key after all keys with that prefix. No kind consists only of 0xff bytes."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,))

@@ -40,7 +40,7 @@ class TimerKind(IntEnum):
     FORGET_VALUE = 4
     """A large value without holders is deleted; `invocation` is its reference."""
     SCHEDULE = 8
-    """The next moment of a schedule, whose address stands for the invocation. Since format 2."""
+    """The next moment of a schedule; `invocation` is the schedule's address. Since format 2."""
     ADMIT = 9
     """The scheduler of flow control continues. The id is that of a counter, or zero."""
     RETRY = 10
@@ -49,7 +49,7 @@ class TimerKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Timer:
-    """What is to happen, and when. `life` as in `wal.Respond`; it is the value of the row."""
+    """An action and its time. `life` (see `wal.Respond`) is the value of the row."""
 
     at_ms: int
     kind: TimerKind
@@ -81,7 +81,7 @@ def read_timer(tables: TableReader, key: bytes) -> Timer | None:
 
 
 def first_timers(tables: TableReader, rows_max: int) -> list[Timer]:
-    """The earliest ones."""
+    """The earliest timers."""
     rows = tables.scan(TIMER, successor(TIMER), rows_max=rows_max)
     return [_timer(key[len(TIMER) :], value) for key, value in rows]
 

@@ -26,7 +26,7 @@ class Transaction:
         self._changes: dict[bytes, bytes | None] = {}
         self._keys: list[bytes] = []
         self.size_bytes = 0
-        """Bytes put into it, of rows overwritten since too."""
+        """The bytes written to the transaction, including rows that were overwritten later."""
 
     def put(self, mutations: Iterable[Mutation]) -> None:
         """Change rows; visible to reads at once."""

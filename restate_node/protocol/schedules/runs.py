@@ -22,7 +22,7 @@ CONTENT_TYPE: Final = "application/json"
 
 
 def invocation_of(record: ScheduleRecord, run: Run) -> Invocation:
-    """The same on all replicas."""
+    """The invocation of a run, which is the same on all replicas."""
     schedule = record.schedule
     moment = utc_of(run.at_ms).isoformat().replace("+00:00", "Z")
     suffix = f"@{moment}" if run.ticket is None else f"@{moment}-{run.ticket:016x}"

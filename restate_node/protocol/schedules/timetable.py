@@ -42,7 +42,7 @@ _NICKNAMES: Final = {
 
 
 class InvalidSchedule(ValueError):
-    """The text says what to change."""
+    """The schedule is invalid. The message says what to change."""
 
 
 class Step(NamedTuple):

@@ -25,7 +25,7 @@ DRAIN_BYTES: Final = 256 * 1024
 
 
 def ingest(machine: Machine, command: Ingest) -> None:
-    """Start the new calls, or put them behind those of the producer that wait."""
+    """Start the new calls, or queue them behind the producer's backlog."""
     partition, producer = machine.partition.id, command.producer
     highest = tables.read_highest(machine.rows, partition, producer)
     calls = [call for offset, call in command.calls if is_new(highest, (0, offset))]

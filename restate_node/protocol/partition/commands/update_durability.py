@@ -13,7 +13,7 @@ from restate_node.types.wal import UpdateDurability
 
 
 def update_durability(machine: Machine, command: UpdateDurability) -> None:
-    """A point below the known one, of a leader that was late, changes nothing."""
+    """Store the point. A lower one, from a leader that was late, changes nothing."""
     partition = machine.partition.id
     known = read_durable_point(machine.rows, partition)
     if known is not None and command.durable_point <= known.lsn:

@@ -51,13 +51,13 @@ def release_sent(machine: Machine, applied: Dedup | None) -> None:
 
 
 def has_pieces(machine: Machine, data: bytes, pieces: int) -> bool:
-    """Whether all pieces are there that a client has sent for an argument or entry."""
+    """Whether all pieces of a client's argument or entry are stored."""
     value = large_value_in(machine.rows, data)
     return value is not None and value.pieces == pieces
 
 
 def forget_value(machine: Machine, timer: Timer) -> None:
-    """Delete a value whose time without holders is over."""
+    """Delete a value that has had no holder for long enough."""
     reference = Reference(timer.invocation)
     record = read_value(machine.rows, reference)
     assert record is not None and not record.holders, "only a value without holders has a timer"

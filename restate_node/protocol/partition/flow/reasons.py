@@ -33,7 +33,7 @@ class Bottleneck:
 
 
 def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
-    """The highest level that lets nothing of the queue start."""
+    """The highest level whose limit blocks the queue."""
     for counter in Tree(tables).counters(queue):
         rule = find_rule(tables, counter.path)
         if counter.is_full(rule.limits) or (counter.is_throttled and rule.limits.rate):
@@ -77,7 +77,7 @@ def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
 
 
 def _ahead(tree: Tree, queue: Queue, ticket: Ticket) -> str:
-    """Counted by the numbers of tickets. If some have left the middle, only a bound is known."""
+    """How many tickets are ahead, by their numbers. Only a bound if some have left the middle."""
     if ticket.has_returned:
         first, last, front, size = queue.first, queue.last_returned, 0, queue.returned.size
     else:

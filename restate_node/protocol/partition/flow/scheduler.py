@@ -49,7 +49,7 @@ from restate_node.types.scopes import levels_of
 from restate_node.types.targets import Target
 
 STEPS_MAX: Final = 32
-"""Starts in one record, and also counters that it reviews. All replicas MUST use the same value."""
+"""The most starts, and reviews of counters, in one record. All replicas MUST use the same value."""
 TICK_MS: Final = SLACK_MS // 2
 """The shortest time between two timers of a counter. Higher rates start several at once."""
 
@@ -58,7 +58,7 @@ _TIMER_NUMBERS: Final = 1 << 32
 
 
 def queue_of(invocation: RawInvocationId, target: Target, limit_key: str | None) -> Queue:
-    """The queue of an invocation with a scope, as an empty one."""
+    """An empty row for the queue of an invocation with a scope."""
     assert target.scope, "only invocations in a scope have a queue"
     path = (target.scope, *levels_of(limit_key))
     object_key = target.key if target.kind.is_exclusive else None

@@ -34,7 +34,7 @@ class TokenBucket(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def token_at_ms(self) -> int:
-        """From when on it has a token."""
+        """The earliest time at which the bucket has a token."""
         others_ns = (self.rate.burst - 1) * _interval_ns(self.rate)
         return _divide_up(self.full_at_ns - others_ns, _NS_PER_MS) - SLACK_MS
 

@@ -43,14 +43,14 @@ _TIME_MAX: Final = (1 << 63) - 1
 
 
 class Phase(IntEnum):
-    """Where an invocation stands. The numbers are stored in rows, so they never change."""
+    """The phase of an invocation. The numbers are stored in rows, so they never change."""
 
     DELAYED = 0
     LOCKED_OUT = 1
     """Another invocation holds the key of its object."""
     IN_LINE = 2
     RUNNING = 3
-    """Only in this phase it holds slots."""
+    """The invocation holds slots only in this phase."""
     BACKING_OFF = 4
     SUSPENDED = 5
     PAUSED = 6
@@ -112,9 +112,9 @@ class Counter(Row):
     path: tuple[str, ...] = ()
     running: int = 0
     waiting_queues: int = 0
-    """On all levels below it."""
+    """The queues that wait on all levels below this counter."""
     bucket: TokenBucket | None = None
-    """None if it has no rate limit, or all its tokens."""
+    """None if the counter has no rate limit, or if its bucket is full."""
     is_throttled: bool = False
     timer_ms: int | None = None
 
@@ -141,9 +141,9 @@ class Queue(Row):
     """How many invocations have had their first run."""
     started_at_ms: int | None = None
     waited_to_start_ms: int = 0
-    """The sum over these."""
+    """The total time that these invocations waited for their first run."""
     end_to_end_ms: int = 0
-    """The sum over those that have finished."""
+    """The total duration of the invocations that have finished."""
     returned: Tally = msgspec.field(default_factory=Tally)
     """The front of its line: tickets that have returned from a suspension or a pause."""
     last_returned: bytes | None = None
@@ -164,9 +164,9 @@ class Ticket(Row):
     """Until when it is delayed or backs off."""
     tallies: dict[Phase, Tally] = {}
     backoff: BackingOff | None = None
-    """If the last run ended so. The run that follows continues its counts."""
+    """Set if the last run ended with a back-off. The next run continues its counts."""
     commands: int = 0
-    """In the journal at that time. With more, the invocation has made progress since."""
+    """Commands in the journal at the back-off. More mean that the invocation has made progress."""
     has_returned: bool = False
     """Whether it is in the front of the line."""
 
@@ -258,7 +258,7 @@ class Tree:
             self.get(Row, behind).before = before
 
     def mutations(self) -> list[Mutation]:
-        """What to write."""
+        """The mutations for all changed rows."""
         rows = ((key, _encode(row) if row.is_needed else None) for key, row in self._rows.items())
         return [Mutation(key, raw) for key, raw in rows if raw != self._stored.get(key)]
 
