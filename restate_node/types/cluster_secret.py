@@ -26,11 +26,11 @@ class ClusterSecret:
     """False while some nodes do not have it yet."""
 
     def code(self, purpose: str, content: bytes = b"") -> bytes:
-        """For one purpose only: no code can be used for another one."""
+        """A code of the content that is valid only for this purpose."""
         return hmac.digest(self.value.encode(), purpose.encode() + b"\0" + content, "sha256")
 
     def call_header(self, path: str, now_s: int) -> str:
-        """What an operator shows with a call of the gRPC method at `path`."""
+        """The header that authorizes an operator's call of the gRPC method at `path`."""
         return f"{CALLS} {now_s}:{self.code('call', f'{now_s} {path}'.encode()).hex()}"
 
     def is_operator(self, header: str, path: str, now_s: int) -> bool:
@@ -47,7 +47,7 @@ class ClusterSecret:
 
 
 def secret_of(options: NodeOptions) -> ClusterSecret | None:
-    """That of a node; None without one."""
+    """The secret in a node's options. None if there is none."""
     if options.cluster_secret is None:
         return None
     return ClusterSecret(options.cluster_secret, options.require_cluster_secret)

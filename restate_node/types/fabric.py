@@ -17,9 +17,9 @@ import msgspec
 from restate_node.types.ids import GenerationalNodeId
 
 PROTOCOL_VERSION = 1
-"""The newest in which nodes can talk."""
+"""The newest version of the protocol between nodes that this release supports."""
 PROTOCOL_VERSION_MIN = 1
-"""The oldest."""
+"""The oldest version that this release supports."""
 
 
 class Swimlane(Enum):
@@ -65,7 +65,7 @@ class Refused(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Proof(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """That the sender knows the cluster secret. Only for those who sent a nonce."""
+    """Proves that the sender knows the cluster secret. Sent only to peers that sent a nonce."""
 
     nonce: bytes
     code: bytes

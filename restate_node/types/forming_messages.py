@@ -1,10 +1,10 @@
-"""How nodes that look for their cluster get to know each other.
+"""The messages with which nodes find each other while they look for their cluster.
 
     looking node ── Meet ──▶ every address that it knows      every node answers with Met
 
-Both messages say who the sender is and how it stands to the cluster. So one question makes two
-nodes known to each other, although only one of them had the other's address. The answer also names
-the other nodes that the sender knows: two nodes that both know a third one find each other.
+Both messages identify the sender and its relation to the cluster. So one question makes two nodes
+known to each other, although only one of them had the other's address. The answer also names the
+other nodes that the sender knows: two nodes that both know a third one find each other.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True):
     """The advertised address."""
     standing: Standing
     servers: tuple[str, ...] = ()
-    """Counts the changes of its standing. An old answer may arrive after a newer question."""
+    """The addresses of the metadata servers, if the sender is a member."""
     change: int = 0
     """Counts the changes of its standing, because an old answer may arrive after a newer question.
     """

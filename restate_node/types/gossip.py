@@ -68,7 +68,7 @@ class Gossip(_Message, frozen=True):
     nodes: tuple[Beat, ...]
     leaderships: tuple[Leadership, ...] = ()
     disk_is_full: bool = False
-    """Of the sender."""
+    """Whether the sender's disk is full."""
 
 
 class AskGossip(_Message, frozen=True):

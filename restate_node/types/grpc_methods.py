@@ -16,7 +16,7 @@ Response = TypeVar("Response", bound=Message)
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[Request, Response]):
-    """What both kinds of methods have."""
+    """The fields that unary and streaming methods share."""
 
     service: str
     """With its package, such as `restate.node_ctl_svc.NodeCtlSvc`."""

@@ -20,7 +20,7 @@ from restate_node.types.invocations import Invocation
 from restate_node.types.settings import count, flag, size
 
 FIRST_WINDOW_BYTES: Final = 32 * 1024
-"""What a producer may send before the first response."""
+"""The bytes that a producer may send before the first response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +64,7 @@ class Record(msgspec.Struct, frozen=True):
     """A call at an offset. The fields have the names of `IngestionInvocation`."""
 
     size_bytes: int
-    """What it takes of the window."""
+    """The bytes that the record counts towards the window."""
     offset: int = 0
     payload: bytes = b""
     service: str | None = None

@@ -90,7 +90,7 @@ class AttachInvocation(_Message, frozen=True):
     Since format 2 (`protocol.cluster_format`).
     """
     stored_bytes_max: int = 0
-    """Of a larger outcome that is already stored, only return the size. 0 sets no limit."""
+    """If a stored outcome is larger than this, return only its size. 0 sets no limit."""
 
 
 class AttachStatus(IntEnum):
@@ -132,8 +132,8 @@ class NotifyInvocation(_Message, frozen=True):
 
 
 class NotifyInPieces(_Message, frozen=True):
-    """The same with a value that came before, in so many `SubmitPiece`s. The answer is
-    `Controlled`, with NOT_FOUND if the pieces are no longer kept. Since format 2.
+    """Send a signal whose value was sent before with `SubmitPiece`. The answer is `Controlled`,
+    with NOT_FOUND if the pieces are no longer kept. Since format 2.
     """
 
     partition: PartitionId
@@ -208,7 +208,7 @@ class Controlled(_Message, frozen=True):
 
 
 class Reading(IntEnum):
-    """How a leader reads rows. A leader that cannot do so reads by key, and tells it."""
+    """How a leader reads rows. If it cannot use a mode, it reads by key and reports that."""
 
     BY_KEY = 0
     """In the order of the keys in the store."""
@@ -258,19 +258,19 @@ class ReadRows(_Message, frozen=True):
     services: tuple[str, ...] | None = None
     handlers: tuple[str, ...] | None = None
     has_failed: bool | None = None
-    """False: the others, also if they have not ended."""
+    """False selects all invocations that have not failed, including those that have not ended."""
     created_from_ms: int = 0
     created_before_ms: int | None = None
     ended_from_ms: int | None = None
-    """There may also be invocations that ended earlier."""
+    """The answer may also contain invocations that ended earlier."""
     deployments: tuple[str, ...] | None = None
-    """On which invocations have begun. The others are only left out if they have ended."""
+    """Selects invocations that began on these deployments. Others are omitted only once ended."""
     scope: str | None = None
     """Rows outside of this scope may be left out."""
 
     @property
     def is_timed(self) -> bool:
-        """Only invocations of some time are wanted."""
+        """Whether the request filters invocations by time."""
         times = self.created_from_ms or None, self.created_before_ms, self.ended_from_ms
         return times != (None, None, None)
 

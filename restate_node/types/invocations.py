@@ -123,7 +123,7 @@ class Invocation(msgspec.Struct, frozen=True, array_like=True):
     random_seed: int = 0
     restarted_from: RawInvocationId | None = None
     pieces: int = 0
-    """If this is not 0, `argument` refers to so many pieces that a client sent. Since format 2."""
+    """If not 0, `argument` refers to this many pieces that a client has sent. Since format 2."""
     limit_key: str | None = None
     """Only with a scope in the target (`types.scopes`). Since format 2."""
     trace: InvocationTrace | None = None

@@ -48,13 +48,13 @@ class Piece(NamedTuple):
 
 
 def new_reference(rng: Random, now_s: float) -> Reference:
-    """Users see other numbers of `rng`, so this one also depends on the exact time."""
+    """A random reference. It also depends on the exact time, as users see other output of `rng`."""
     source = rng.randbytes(REFERENCE_BYTES) + repr(now_s).encode()
     return Reference(MARK + blake2b(source, digest_size=REFERENCE_BYTES - len(MARK)).digest())
 
 
 def reference_in(data: bytes | None) -> Reference | None:
-    """What looks like a reference in a row, record or entry. Each has at most one value."""
+    """The bytes that look like a reference in a row, record or entry. Each has at most one."""
     if data is None or (start := data.find(MARK)) < 0:
         return None
     return Reference(data[start : start + REFERENCE_BYTES])

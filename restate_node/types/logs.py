@@ -10,7 +10,7 @@ extension replaces it.
 
 Invariants: a chain has at least one segment. Base LSNs strictly increase. A seal marker is last.
 
-`protocol/chain` computes the next version of a chain.
+`protocol.log.chain` computes the next version of a chain.
 """
 
 from __future__ import annotations
@@ -176,7 +176,7 @@ class Logs:
     configuration: ProviderConfiguration = DEFAULT_PROVIDER
     modified_at: int | None = None
     origin: bytes | None = field(default=None, repr=False, compare=False)
-    """What it was read from, for fields that only newer releases know (`wire.storage_codec`)."""
+    """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
 
     def chain(self, log: LogId) -> Chain | None:
         """The chain of a log; None if the log does not exist yet."""

@@ -25,7 +25,7 @@ class Metric:
     kind: MetricKind
     meaning: str
     labels: tuple[str, ...]
-    """Besides `cluster_name` and `node_name`."""
+    """The labels in addition to `cluster_name` and `node_name`."""
     has_quantiles: bool = False
 
 

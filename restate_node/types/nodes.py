@@ -189,7 +189,7 @@ class NodesConfiguration:
     modified_at: int | None = None
     features: tuple[str, ...] = ()
     origin: bytes | None = field(default=None, repr=False, compare=False)
-    """What it was read from, for fields that only newer releases know (`wire.storage_codec`)."""
+    """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
     _by_name: dict[str, Node] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

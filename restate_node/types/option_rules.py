@@ -1,8 +1,8 @@
 """Checks that options do not contradict each other and are within their bounds.
 
 A node starts only if this check finds nothing. So an operator sees a contradiction at the start, in
-one line that says what to change, and not later in production.
-Pure, so that the simulator can hold the options that it draws against the same rules.
+one line that says what to change, and not later in production. Pure, so that the simulator can
+check its options against the same rules.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ SECRET_CHARACTERS_MIN = 16
 
 
 def validate(options: NodeOptions) -> list[str]:
-    """Every broken bound and relation, one line each; empty when a node may run with this."""
+    """One line for each violated bound or relation. Empty if the options are valid."""
     found = [out_of_bounds(key, about, value) for key, about, value in walk(options)]
     return [problem for problem in found if problem] + _relations(options) + _tls(options)
 
@@ -57,7 +57,7 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
 
 
 def _tls(options: NodeOptions) -> list[str]:
-    """What a port with TLS needs, and what would make this node unreachable for others."""
+    """Check that ports with TLS have what they need, and that other nodes can reach this one."""
     tls, advertised = options.tls, options.advertised_address
     if {tls.mode, options.admin.tls_mode, options.ingress.tls_mode} <= {TlsMode.OFF, None}:
         return []

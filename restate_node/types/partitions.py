@@ -74,7 +74,7 @@ class PartitionTable:
     )
     replication: ReplicationProperty | None = field(default=ReplicationProperty.of_nodes(1))
     origin: bytes | None = field(default=None, repr=False, compare=False)
-    """What it was read from, for fields that only newer releases know (`wire.storage_codec`)."""
+    """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
     _by_start: tuple[Partition, ...] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -182,7 +182,7 @@ class EpochMetadata:
     leadership_policy: LeadershipPolicy = LeadershipPolicy()
     placement_policy: PlacementPolicy = PlacementPolicy()
     origin: bytes | None = field(default=None, repr=False, compare=False)
-    """What it was read from, for fields that only newer releases know (`wire.storage_codec`)."""
+    """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
 
     @property
     def placed(self) -> ReplicaSetConfiguration | None:

@@ -29,12 +29,12 @@ CatchUp: TypeAlias = Literal["none", "last", "all"]
 
 
 def utc_of(unix_ms: int) -> datetime:
-    """Exact, because no float is involved."""
+    """Convert to a time in UTC. Exact, because no float is involved."""
     return UNIX_EPOCH + timedelta(milliseconds=unix_ms)
 
 
 def unix_ms_of(time: datetime) -> int:
-    """The time MUST have a zone."""
+    """Convert to Unix milliseconds. The time MUST have a zone."""
     return (time - UNIX_EPOCH) // timedelta(milliseconds=1)
 
 
@@ -101,7 +101,7 @@ class ScheduleRecord(_Stored, frozen=True):
     skipped_count: int = 0
 
     def with_(self, **changes: Any) -> ScheduleRecord:
-        """The same with other fields."""
+        """A copy with these fields changed."""
         return msgspec.structs.replace(self, **changes)
 
 

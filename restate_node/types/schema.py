@@ -292,7 +292,7 @@ class Schema:
     MUST NOT be written back.
     """
     origin: bytes | None = field(default=None, repr=False, compare=False)
-    """What it was read from, for fields that only newer releases know (`wire.storage_codec`)."""
+    """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
     _latest: Mapping[str, Deployment] = field(init=False, repr=False, compare=False)
     _resolved: dict[tuple[str, str, str | None], _Found] = field(
         init=False, repr=False, compare=False, default_factory=dict[Any, _Found]

@@ -15,7 +15,7 @@ from typing import Final
 
 NAME_CHARACTERS_MAX: Final = 36
 LEVELS_MAX: Final = 2
-"""Of a limit key."""
+"""The maximum number of levels in a limit key."""
 NAME_RULE: Final = f"1 to {NAME_CHARACTERS_MAX} characters of a-z, A-Z, 0-9, '_', '.' and '-'"
 NOT_UPGRADED: Final = "scopes are not available until all nodes of the cluster are upgraded"
 

@@ -1,4 +1,4 @@
-"""How an option is described: its kind, its unit, its bounds, its words.
+"""The description of an option: its kind, unit, bounds and documentation.
 
 Every field of the option classes carries, in its annotation, one `Setting` (a value) or one `Table`
 (a nested class):
@@ -57,7 +57,7 @@ _UNIT_SUFFIX = {Kind.DURATION: "_ms", Kind.SIZE: "_bytes"}
 
 
 HIDDEN: Final = "***"
-"""Stands for a secret wherever options are shown."""
+"""Replaces a secret wherever options are shown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +71,7 @@ class Setting:
     choices: type[Enum] | None = None
     key: str | None = None
     unset: str | None = None
-    """The word that stands for None, for a value whose default is not None."""
+    """The word that users write for None, if the default is not None."""
     follows: str | None = None
     """Key of another limit: it bounds this one, and is its default."""
 
@@ -157,7 +157,7 @@ def table(documentation: str) -> Table:
 
 
 def prefixed(documentation: str) -> Table:
-    """Nested here, but keys with the field's name as prefix in a file."""
+    """A nested class whose keys in a file have the field's name as their prefix."""
     return Table(documentation=documentation, prefix=True)
 
 
@@ -227,14 +227,14 @@ def without_secrets(options: Options) -> Options:
     def shown(key: str, entry: Entry, value: Any) -> Any:
         is_plain = isinstance(entry.about, Setting) and entry.about.kind is Kind.URL
         if key not in hidden or not value or (is_plain and "@" not in value):
-            return value  # an address without credentials opens no door
+            return value  # an address without credentials is not a secret
         return HIDDEN
 
     return mapped(options, shown)
 
 
 def out_of_bounds(key: str, about: Setting, value: Any) -> str | None:
-    """What is wrong with the value's magnitude, in one line, or nothing."""
+    """One line that describes the violated bound. None if the value is within its bounds."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
     if about.minimum is not None and value < about.minimum:

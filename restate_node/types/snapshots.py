@@ -122,7 +122,7 @@ class SnapshotMetadata:
     key_range: KeyRange
     files: tuple[SnapshotFile, ...]
     format: int = int(Format.FIRST)
-    """The newest that its rows may have (`types.data_format`)."""
+    """The newest format that the snapshot's rows may use (`types.data_format`)."""
 
     def __post_init__(self) -> None:
         names = {file.name for file in self.files}

@@ -23,7 +23,7 @@ class StorageMarker:
     id: PlainNodeId
     created_at: str
     format: int = int(Format.FIRST)
-    """The lowest that knows the rows of this store (`types.data_format`)."""
+    """The lowest format that can express the rows of this store (`types.data_format`)."""
 
 
 def encode_marker(marker: StorageMarker) -> bytes:

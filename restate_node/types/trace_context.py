@@ -22,7 +22,7 @@ class SpanContext(msgspec.Struct, frozen=True, array_like=True):
     trace_id: str
     span_id: str
     is_sampled: bool = True
-    """If not, nodes export no spans, and pass this decision on."""
+    """If False, nodes export no spans, and pass this decision on."""
     state: str = ""
 
     def child(self, bits: int) -> SpanContext:
@@ -30,7 +30,7 @@ class SpanContext(msgspec.Struct, frozen=True, array_like=True):
         return SpanContext(self.trace_id, hex_id(bits, 16), self.is_sampled, self.state)
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """For a request that continues the trace below this span."""
+        """The headers of a request that continues the trace below this span."""
         parent = ("traceparent", f"00-{self.trace_id}-{self.span_id}-{self.is_sampled:02x}")
         return (parent, ("tracestate", self.state)) if self.state else (parent,)
 

@@ -214,7 +214,7 @@ class BackingOff(msgspec.Struct, frozen=True, array_like=True, tag=4):
     until_ms: int
     retry_count: int
     failures: int
-    """In a row and without progress."""
+    """The number of consecutive failures without progress."""
 
 
 RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff
@@ -248,8 +248,8 @@ class Notify(Whole, frozen=True, tag="notify"):
 
 
 class NotifyInPieces(Whole, frozen=True, tag="notify-in-pieces"):
-    """The same with a value that a client has sent before, in so many pieces. The caller with the
-    `ticket` learns whether they were all there. Since format 2.
+    """Send a signal whose value a client has sent before, in pieces. The caller with the `ticket`
+    learns whether they were all there. Since format 2.
     """
 
     notify: Notify
@@ -398,4 +398,4 @@ class Unreadable:
 
     reason: str
     is_newer: bool = False
-    """A newer release wrote it: nothing is damaged, and this release must not go on."""
+    """A newer release wrote it: nothing is damaged, and this release must not continue."""
