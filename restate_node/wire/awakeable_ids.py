@@ -20,7 +20,7 @@ _INDEX_BYTES = 4
 
 
 def awakeable_id(invocation: RawInvocationId, signal: int) -> str:
-    """`sign_1…`."""
+    """The text form, `sign_1…`."""
     raw = invocation + signal.to_bytes(_INDEX_BYTES, "big")
     return _PREFIX + base64.urlsafe_b64encode(raw).decode().rstrip("=")
 

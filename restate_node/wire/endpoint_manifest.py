@@ -47,18 +47,18 @@ ACCEPT: Final = ", ".join(
     f"application/vnd.restate.endpointmanifest.v{version}+json"
     for version in range(VERSION_MIN, VERSION_MAX + 1)
 )
-"""What to ask for; an SDK answers with the highest that it knows."""
+"""The manifest versions to request. An SDK answers with the highest that it supports."""
 
 SERVICES_MAX: Final = 10_000
 HANDLERS_MAX: Final = 10_000
-"""Of one service."""
+"""The maximum number of handlers in one service."""
 
 _CONTENT_TYPE = re.compile(r"application/vnd\.restate\.endpointmanifest\.v([0-9]{1,3})\+json")
 _MEDIA_RANGE = re.compile(
     r"\s*([!#$%&'*+.^_`|~0-9A-Za-z-]+)/([!#$%&'*+.^_`|~0-9A-Za-z-]+)\s*"
     r"""(?:;(?:"[^"]*"|[^",])*)?(?:,|$)"""
 )
-"""One of a list as in the header `Accept`; its parameters do not count."""
+"""One item of a list as in the header `Accept`. Its parameters are ignored."""
 
 _ServiceName = Annotated[str, msgspec.Meta(pattern=r"^([a-zA-Z]|_[a-zA-Z0-9])[a-zA-Z0-9._-]*$")]
 _HandlerName = Annotated[str, msgspec.Meta(pattern=r"^([a-zA-Z]|_[a-zA-Z0-9])[a-zA-Z0-9_]*$")]
@@ -70,7 +70,7 @@ _Words = dict[str, str]
 
 
 _KINDS: Final = {
-    # Generated code of the Java and Kotlin SDKs says it of all handlers that have no key.
+    # Generated code of the Java and Kotlin SDKs gives this type to all handlers without a key.
     (ServiceType.SERVICE, "SHARED"): TargetKind.SERVICE,
     (ServiceType.VIRTUAL_OBJECT, "EXCLUSIVE"): TargetKind.OBJECT_EXCLUSIVE,
     (ServiceType.VIRTUAL_OBJECT, "SHARED"): TargetKind.OBJECT_SHARED,
@@ -80,7 +80,7 @@ _KINDS: Final = {
 
 
 class BadManifest(Exception):
-    """The answer is no manifest that can be registered; the message says why."""
+    """The answer is not a manifest that can be registered. The message says why."""
 
 
 class _Input(msgspec.Struct, rename="camel"):
@@ -145,7 +145,7 @@ class Manifest:
     protocol_version_max: int
     services: tuple[Service, ...]
     compression: Compression | None = None
-    """What the SDK can unpack, where it runs as a function on AWS Lambda."""
+    """The compression that the SDK accepts when it runs as a function on AWS Lambda."""
 
 
 def parse_manifest(content_type: str | None, body: bytes) -> Manifest:
@@ -186,7 +186,7 @@ def _build(shape: _Manifest) -> Manifest:
     services = {service.name: _build_service(service) for service in shape.services}
     bidirectional = shape.protocol_mode == "BIDI_STREAM"
     mode = ProtocolMode.BIDIRECTIONAL if bidirectional else ProtocolMode.REQUEST_RESPONSE
-    # Another compression than ours is as good as none: it is an offer.
+    # Compression is optional, so an unsupported one counts as none.
     compression = Compression.ZSTD if shape.lambda_compression == "zstd" else None
     return Manifest(mode, least, most, tuple(services.values()), compression)
 
@@ -243,8 +243,8 @@ def _build_handler(
 
 
 def _kind_untold(service: ServiceType, handlers: list[_Handler]) -> TargetKind:
-    """Of handlers that name no type. Those of a workflow run it by the schema of manifests, but
-    beside a handler that says that it does, Restate takes the others as shared.
+    """The kind of handlers without a type. In a workflow, the manifest schema makes them run
+    handlers. But if another handler is declared as the run, Restate treats them as shared.
     """
     match service:
         case ServiceType.SERVICE:
@@ -257,7 +257,7 @@ def _kind_untold(service: ServiceType, handlers: list[_Handler]) -> TargetKind:
 
 
 def _input(shape: _Handler) -> InputRules:
-    """Without a description anything goes; without a content type there is no body."""
+    """Without a description, any input is accepted. Without a content type, there is no body."""
     if shape.input is None:
         return InputRules()
     told = shape.input
@@ -270,7 +270,7 @@ def _input(shape: _Handler) -> InputRules:
 
 
 def _patterns(handler: str, content_type: str) -> list[ContentPattern]:
-    """Nearly always one: the field may list several, like the header `Accept`."""
+    """The accepted content types. Usually one, but the field may list several, like `Accept`."""
     patterns: list[ContentPattern] = []
     position = 0
     while position < len(content_type) or not patterns:

@@ -1,8 +1,8 @@
 """Reads FlexBuffers, the schema-less binary format in which Restate's own tools write metadata.
 
-A value is read from its end: the last byte is the width of the root, the byte before it the
-root's type, then the root itself. Scalars stand in place; everything else is an unsigned distance
-*back* to where it lies:
+A value is read from its end: the last byte is the width of the root, the byte before it the root's
+type, then the root itself. Scalars are inline; everything else is an unsigned distance *back* to
+where it lies:
 
     vector         [size] elements…, one type byte for each
     typed vector   [size] elements…
@@ -151,7 +151,7 @@ class _Reader:
     def _sized(self, at: int, width: int) -> bytes:
         size = self._unsigned(at - width, width)
         found = self._bytes(at, size)
-        self._spend(size // 8)  # one long string, referred to often, must not unfold either
+        self._spend(size // 8)  # also bounds many references to one long string
         return found
 
     def _size(self, at: int, width: int) -> int:

@@ -30,7 +30,7 @@ _handshake = msgspec.msgpack.Decoder(Hello | Welcome | Refused | Proof)
 
 
 class MalformedFrame(ValueError):
-    """Bytes that are no frame of ours; the connection cannot go on."""
+    """The bytes are not a valid frame. The connection must be closed."""
 
 
 class FrameKind(IntEnum):

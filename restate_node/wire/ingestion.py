@@ -119,7 +119,7 @@ def _defaults(defaults: pb.IngestionDefaults) -> Defaults:
 
 
 def _fields(message: Message, ignored: str) -> dict[str, Any]:
-    """The fields that are set, without one that has no effect in Restate either."""
+    """The fields that are set, except `ignored`, which has no effect in Restate either."""
     fields = {field.name: value for field, value in message.ListFields()}
     fields.pop(ignored, None)
     return fields

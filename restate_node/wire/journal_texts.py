@@ -63,7 +63,7 @@ _NO_SPAN: Final = {
 """Calls carry no trace; tools insist on the field."""
 _CREDENTIALS: Final = frozenset(("authorization", "proxy-authorization", "cookie"))
 STEP_BYTES: Final = 64 * 1024
-"""Of a payload: each byte is a number in the text, and takes 35 ns."""
+"""Bytes of a payload per step. Each byte becomes a number in the text, which takes 35 ns."""
 _GAP: Final = "\0"
 """Marks the place of a larger payload. JSON escapes this character everywhere else."""
 _SHORT: Final = {kind: kind.name.title().replace("_", "") for kind in MessageType}
@@ -71,8 +71,8 @@ _SHORT: Final = {kind: kind.name.title().replace("_", "") for kind in MessageTyp
 
 @dataclass(frozen=True, slots=True)
 class EntryText:
-    """One entry; what does not go with its type is None. The texts are made when they are read,
-    because those with payloads are large.
+    """One entry; fields that do not apply to its type are None. The texts are made when they are
+    read, because those with payloads are large.
     """
 
     type: str
@@ -101,7 +101,7 @@ class LargeText:
     _large: list[_Octets]
 
     def __len__(self) -> int:
-        """About as many characters as it will have."""
+        """The approximate length of the text."""
         return 4 * sum(len(octets.value) for octets in self._large)
 
     def steps(self) -> Generator[None, None, str]:
@@ -119,7 +119,7 @@ class LargeText:
 
 @dataclass(frozen=True, slots=True)
 class Called:
-    """What is known of the invocation that a call made, beyond what the caller said."""
+    """Facts about a called invocation that are not in the caller's entry."""
 
     invocation: RawInvocationId | None = None
     kind: TargetKind | None = None
@@ -130,7 +130,7 @@ _UNKNOWN: Final = Called()
 
 
 def describe(entry: Entry, called: Called = _UNKNOWN) -> EntryText:
-    """`called` counts for a call. Never raises."""
+    """Describe an entry. `called` is used only for a call. Never raises."""
     if entry.kind >= FIRST_CUSTOM:
         return _command(entry, "Custom", {}, {})
     try:
@@ -198,7 +198,7 @@ def _known_command(entry: Entry, called: Called) -> EntryText:
 
 
 def _recorded(entry: Entry) -> tuple[dict[str, Any], dict[str, Any]]:
-    """What only people want to know of commands that a server does nothing about."""
+    """The fields to show for commands that the server only records."""
     if entry.kind == MessageType.INPUT_COMMAND:
         payload, headers = service_commands.argument(entry)
         return {}, {"headers": _headers(headers), "payload": _Octets(payload)}
@@ -218,7 +218,7 @@ def _recorded(entry: Entry) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _call(entry: Entry, short: str, call: does.Call, called: Called) -> EntryText:
-    """The full text says the same as the lite one, but what is asked for one level deeper."""
+    """Describe a call. The full text nests its parameters one level deeper than the lite one."""
     asked: dict[str, Any] = {
         "invocation_id": None if called.invocation is None else id_text(called.invocation),
         "invocation_target": _target(call, called.kind),
@@ -247,7 +247,7 @@ def _call(entry: Entry, short: str, call: does.Call, called: Called) -> EntryTex
 
 
 def _headers(headers: Iterable[Header]) -> list[dict[str, str]]:
-    """Handlers get credentials of callers, and people who read journals do not."""
+    """The headers with credentials hidden: only handlers may see those."""
     shown = (
         (header.name, HIDDEN if header.name.lower() in _CREDENTIALS else header.value)
         for header in headers
@@ -294,7 +294,7 @@ def _named(**names: str | None) -> dict[str, str]:
 
 
 def _signalled(entry: Entry, signal: does.SendSignal) -> dict[str, Any]:
-    """Whom a signal is for: an awakeable has an id of its own, made of invocation and number."""
+    """The receiver of a signal. An awakeable has its own id, made of invocation and number."""
     if entry.kind == MessageType.COMPLETE_AWAKEABLE_COMMAND:
         message = parse(pb.CompleteAwakeableCommandMessage, entry.payload)
         return {"id": message.awakeable_id}
@@ -346,7 +346,7 @@ def _notification(entry: Entry) -> EntryText:
 
 
 def _result(entry: Entry) -> dict[str, Any]:
-    """What a notification brings, named as its type names it; a sleep brings nothing."""
+    """The result in a notification, under the name that its type uses. A sleep has none."""
     match entry.kind:
         case MessageType.SLEEP_COMPLETION:
             return {}

@@ -15,12 +15,12 @@ _EPOCH_METADATA_PREFIX = "pp_epoch_"
 
 
 def epoch_metadata_key(partition: PartitionId) -> str:
-    """`pp_epoch_3`."""
+    """The key of a partition's epoch metadata, such as `pp_epoch_3`."""
     return f"{_EPOCH_METADATA_PREFIX}{partition}"
 
 
 def partition_of_key(key: str) -> PartitionId | None:
-    """The partition whose epoch metadata stands under that key; None for other keys."""
+    """The partition whose epoch metadata is stored under that key; None for other keys."""
     number = key.removeprefix(_EPOCH_METADATA_PREFIX)
     if number == key or not (number.isascii() and number.isdecimal() and len(number) <= 5):
         return None

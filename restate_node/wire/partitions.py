@@ -1,9 +1,8 @@
 """The partition table and the epoch metadata of a partition as bytes.
 
-A partition's log is written as null when it has the partition's own number. Replication is a
-number when only nodes count (`{"limit": 2}`), a text when zones or regions do, and `"everywhere"`
-in tables of old clusters. Policies are left out while they say nothing; the epoch of very old
-objects is their version.
+A partition's log is written as null when it has the partition's own number. Replication is a number
+when only nodes count (`{"limit": 2}`), a text when zones or regions do, and `"everywhere"` in
+tables of old clusters. Empty policies are left out; the epoch of very old objects is their version.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ encode = msgspec.msgpack.Encoder().encode
 
 
 class SharedEncoding:
-    """Encodes messages, and remembers the last one: what goes to several nodes is encoded once.
+    """Encodes messages and caches the last one, so a message to several nodes is encoded once.
 
     A store of a mebibyte goes to each member of a nodeset, one after the other; messages never
     change, so the same object has the same bytes.
@@ -124,7 +124,7 @@ assert len(_BY_NUMBER) == len(_BY_REQUEST) == len(METHODS), "a number or a type 
 
 
 def method_of(request: msgspec.Struct) -> Method:
-    """The method that a request stands for."""
+    """The method for this type of request."""
     return _BY_REQUEST[type(request)]
 
 

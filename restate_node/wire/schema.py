@@ -8,9 +8,9 @@
        "delivery_options": …, "metadata": …,
        "services": [{"name", "ty", "revision", "public", "handlers": [{"name", "target_ty", …}]}]}]}
 
-The layout is Restate's, so that its tools can look at it: durations of services are texts
-(`1m 30s`), those of handlers are seconds and nanoseconds. What says nothing is left out.
-Schemas before `deployments_v2` are refused.
+The layout is Restate's, so that its tools can look at it: durations of services are texts (`1m
+30s`), those of handlers are seconds and nanoseconds. Empty fields are left out. Schemas before
+`deployments_v2` are refused.
 
 A registration changes few of perhaps thousands of services. So services and their texts are
 remembered. Only new ones are read or written; the texts of all others are copied.
@@ -59,7 +59,7 @@ from restate_node.wire.storage_codec import (
 )
 
 SERVICES_KNOWN_MAX = 32_768
-"""More of them are forgotten and built anew."""
+"""Above this limit, cached services are dropped and built again."""
 _NANOS_OF_MS = 1_000_000
 _NO_BODY = "NoBodyAndContentType"
 _TARGETS: dict[TargetKind, Any] = {
@@ -100,7 +100,7 @@ class _InputRules(msgspec.Struct):
 
 
 class _Preload(msgspec.Struct, rename="pascal"):
-    """Restate also writes "All", which is said by `enable_lazy_state` already."""
+    """Restate also writes "All", which `enable_lazy_state` already expresses."""
 
     partial: list[str]
 
@@ -240,7 +240,7 @@ class _KnownServices:
     def __init__(self) -> None:
         self._services: dict[bytes, Service] = {}
         self._texts: dict[int, tuple[Service, bytes]] = {}
-        """By identity; the service is kept with it, so that no other gets its number."""
+        """Keyed by `id()`. Each entry keeps its service alive, so that the id is not reused."""
 
     def value(self, text: bytes) -> Service:
         """Decode a service. Raises CodecError, ValueError."""
@@ -262,7 +262,7 @@ class _KnownServices:
         return known[1]
 
     def is_own(self, text: bytes) -> bool:
-        """Whether it has no fields that this release does not know."""
+        """Whether this release knows all fields in the text."""
         return self.text(self.value(text)) == text
 
 

@@ -5,8 +5,7 @@ act on into `types.journal_commands`; the others it does not even parse. `comman
 people read in a list of entries.
 
 Strings of the protocol are read as they are; names of state are bytes there and text here, as in
-every SDK. Scopes and limit keys (version 7) are not supported: an entry that has one is refused
-rather than run without it.
+every SDK.
 """
 
 from __future__ import annotations

@@ -46,8 +46,8 @@ from restate_node.wire.service_values import (
 MESSAGE_CHARACTERS_MAX: Final = 8 << 10
 STACKTRACE_CHARACTERS_MAX: Final = 32 << 10
 NAME_CHARACTERS_MAX: Final = 1 << 10
-"""Failures are shown, kept, and sent in records of a log: an SDK does not decide how large these
-become.
+"""Failures are shown, stored and written to the log, so the server limits their size, whatever an
+SDK sends.
 """
 
 _STATE_ENTRY = tag_of(pb.StartMessage.STATE_MAP_FIELD_NUMBER)
@@ -93,25 +93,25 @@ def entry_head(entry: Entry) -> bytes:
 
 
 def command_ack_frame(command_index: int) -> bytes:
-    """A command is stored (versions 5 and 6)."""
+    """The frame that confirms a stored command (versions 5 and 6)."""
     message = pb.CommandAckMessage(command_index=command_index)
     return encode_frame(MessageType.COMMAND_ACK, message.SerializeToString())
 
 
 def run_ack_frame(completion: int) -> bytes:
-    """The result of a run is stored (version 7)."""
+    """The frame that confirms the stored result of a run (version 7)."""
     message = pb.ProposeRunCompletionAckMessage(completion_id=completion)
     return encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, message.SerializeToString())
 
 
 def wants_ack(frame: ServiceFrame) -> bool:
-    """The SDK wants to hear when this is stored."""
+    """Whether the SDK wants an acknowledgement when this frame is stored."""
     return bool(frame.flags & REQUESTED_ACK)
 
 
 def check_command(entry: Entry) -> None:
-    """Raises MalformedMessage if a server could not act on it. What is wrong is found here, before
-    it is in a log, where every replica would stumble over it.
+    """Raises MalformedMessage if the server could not execute the command. This check runs before
+    the command reaches the log, where it would fail on every replica.
     """
     service_commands.meaning(entry)
 
@@ -126,13 +126,13 @@ def completion_of(notification: Entry) -> int:
 
 
 def step_of(command: Entry) -> Step:
-    """What a Run command says."""
+    """Decode a Run command."""
     message = parse(pb.RunCommandMessage, command.payload)
     return Step(message.result_completion_id, _cut(message.name, NAME_CHARACTERS_MAX))
 
 
 def read_error(payload: bytes) -> AttemptFailure:
-    """Why an SDK gave up."""
+    """Decode the failure that an SDK reports."""
     message = parse(pb.ErrorMessage, payload)
     return AttemptFailure(
         code=message.code,
@@ -148,7 +148,7 @@ def read_error(payload: bytes) -> AttemptFailure:
 
 
 def read_suspension(payload: bytes) -> AwaitPoint:
-    """What a suspended handler waits for; in versions 5 and 6 a flat list, any of it counts."""
+    """Decode a suspension. Versions 5 and 6 send a flat list, in which any item ends the wait."""
     message = parse(pb.SuspensionMessage, payload)
     if message.HasField("awaiting_on"):
         return _await_point(message.awaiting_on)
@@ -160,7 +160,7 @@ def read_suspension(payload: bytes) -> AwaitPoint:
 
 
 def read_awaiting_on(payload: bytes) -> AwaitPoint:
-    """What a running handler waits for."""
+    """Decode the await point of a running handler."""
     return _await_point(parse(pb.AwaitingOnMessage, payload).awaiting_on)
 
 

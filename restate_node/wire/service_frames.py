@@ -35,7 +35,7 @@ def encode_frame(kind: int, payload: bytes, flags: int = 0) -> bytes:
 
 
 class FrameDecoder:
-    """Takes pieces of a stream, gives the frames that they complete."""
+    """Receives pieces of a stream, and returns the frames that they complete."""
 
     def __init__(self, message_bytes_max: int) -> None:
         self._message_bytes_max = message_bytes_max
@@ -44,12 +44,12 @@ class FrameDecoder:
 
     @property
     def is_between_frames(self) -> bool:
-        """No frame has begun that did not end."""
+        """Whether the bytes so far end at the boundary of a frame."""
         return not self._pending
 
     def receive(self, data: bytes) -> Iterator[ServiceFrame]:
-        """The frames that `data` completes; MessageTooLarge after the ones before it. To be
-        exhausted before the next call, or never again called.
+        """Yield the frames that `data` completes. Raises MessageTooLarge on reaching such a frame.
+        The caller must exhaust the iterator before it calls again.
         """
         if self._is_broken:
             raise MalformedMessage("an earlier frame of the stream was malformed")

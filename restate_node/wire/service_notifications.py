@@ -38,22 +38,22 @@ _VALUE = tag_of(pb.NotificationTemplate.VALUE_FIELD_NUMBER)
 
 
 def completion(kind: MessageType, completion: int, outcome: Outcome | None) -> Entry:
-    """A command is done; None when there is nothing to say: a sleep, state or a promise that is not
-    there.
+    """The completion of a command. `outcome` is None if there is no value: for a sleep, or for
+    missing state or a missing promise.
     """
     message = pb.NotificationTemplate(completion_id=completion)
     return _with_outcome(kind, message, outcome)
 
 
 def id_completion(completion: int, invocation: bytes) -> Entry:
-    """A call was made: the id of the new invocation."""
+    """The completion that gives a caller the id of the new invocation."""
     text = id_text(RawInvocationId(invocation))
     message = pb.NotificationTemplate(completion_id=completion, invocation_id=text)
     return Entry(MessageType.CALL_INVOCATION_ID_COMPLETION, message.SerializeToString())
 
 
 def keys_completion(completion: int, keys: list[str]) -> Entry:
-    """The names of all state there is."""
+    """The completion with the names of all state entries."""
     names = pb.StateKeys(keys=[key.encode() for key in keys])
     message = pb.NotificationTemplate(completion_id=completion, state_keys=names)
     return Entry(MessageType.GET_LAZY_STATE_KEYS_COMPLETION, message.SerializeToString())
@@ -70,7 +70,7 @@ def signal(signal: SignalIndex | SignalName, outcome: Outcome | None) -> Entry:
 
 
 def notification_id(entry: Entry) -> NotificationId:
-    """What it notifies of; raises MalformedMessage."""
+    """The id of a notification. Raises MalformedMessage."""
     message = _read(entry)
     match message.WhichOneof("id"):
         case "completion_id":
@@ -96,7 +96,7 @@ def outcome(entry: Entry) -> Outcome | None:
 
 
 def invocation_id(entry: Entry) -> bytes | None:
-    """The id that the completion of a call brings; None for other notifications."""
+    """The invocation id in the completion of a call. None for other notifications."""
     message = _read(entry)
     return read_invocation(message.invocation_id) if message.HasField("invocation_id") else None
 

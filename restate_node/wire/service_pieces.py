@@ -33,7 +33,7 @@ Find: TypeAlias = Callable[[bytes], LargeValue | None]
 """Returns the value to which the bytes refer, if there is one."""
 
 SEARCHED_BYTES: Final = 8 * 1024
-"""A value is cut only if it begins so early in its message. Only names come before it."""
+"""A value is cut only if it begins this early in its message. Only names come before it."""
 
 _CONTENT: Final = pb.Value.CONTENT_FIELD_NUMBER
 _PATHS: Final[dict[int, tuple[int, ...]]] = {
@@ -82,7 +82,7 @@ class ValueCutter:
         self._new_reference = new_reference
         self._pending = bytearray()
         self._passing_bytes = 0
-        """So many bytes pass unchanged, and then a frame begins."""
+        """The number of bytes that pass unchanged before the next frame begins."""
         self._cutting: _Cutting | None = None
 
     @property
@@ -146,7 +146,7 @@ class ValueCutter:
 
 
 def _place_of_value(beginning: bytes, path: tuple[int, ...]) -> tuple[int, int, int] | None:
-    """Where the outer field begins, where the value does, and where both end."""
+    """The start of the outer field, the start of the value, and their common end."""
     outer = next((field for field in sized_fields(beginning) if field.number == path[0]), None)
     if outer is None:
         return None
@@ -193,5 +193,5 @@ def with_values(message: bytes, find: Find) -> list[Part]:
 
 
 def size_of_parts(parts: Iterable[Part]) -> int:
-    """In bytes."""
+    """The total size in bytes."""
     return sum(len(part) if isinstance(part, bytes) else part.size_bytes for part in parts)

@@ -32,7 +32,7 @@ def parse(message: type[_M], payload: bytes) -> _M:
 
 
 def tag_of(field: int) -> bytes:
-    """What a field that holds bytes or a message begins with."""
+    """The tag of a field that contains bytes or a message."""
     return varint(field << 3 | _LENGTH_DELIMITED)
 
 
@@ -44,7 +44,7 @@ def with_value(message: Message, tag: bytes, content: bytes) -> bytes:
 
 
 class SizedField(NamedTuple):
-    """A field of bytes, a text or a message: where it begins, where its content does, its end."""
+    """A field of bytes, text or a message: its start, the start of its content, and its end."""
 
     number: int
     start: int
@@ -53,8 +53,8 @@ class SizedField(NamedTuple):
 
 
 def sized_fields(beginning: bytes, position: int = 0) -> Iterator[SizedField]:
-    """Such fields in the beginning of a message, up to the first of a type that the protocol does
-    not use. The last may be incomplete.
+    """The sized fields in the beginning of a message, up to the first of a type that the protocol
+    does not use. The last may be incomplete.
     """
     while position < len(beginning):
         start = position
@@ -82,7 +82,7 @@ def whole_fields(beginning: bytes) -> bytes:
 
 
 def _read_varint(payload: bytes, position: int) -> tuple[int, int]:
-    """The number, and where it ends. What is none ends behind the payload."""
+    """The number and its end. If it is not a valid number, the end lies beyond the payload."""
     number = 0
     for index, digit in enumerate(payload[position : position + _VARINT_BYTES_MAX]):
         number |= (digit & 0x7F) << 7 * index
@@ -92,14 +92,14 @@ def _read_varint(payload: bytes, position: int) -> tuple[int, int]:
 
 
 def varint(number: int) -> bytes:
-    """As protobuf writes numbers."""
+    """Encode a number as a protobuf varint."""
     if number < 0x80:
         return _DIGITS[number]
     return _DIGITS[number & 0x7F | 0x80] + varint(number >> 7)
 
 
 def utf8(raw: bytes, what: str) -> str:
-    """Text that the protocol has as bytes; raises MalformedMessage."""
+    """Decode a text that the protocol sends as bytes. Raises MalformedMessage."""
     try:
         return raw.decode()
     except UnicodeDecodeError:
@@ -107,7 +107,7 @@ def utf8(raw: bytes, what: str) -> str:
 
 
 def read_invocation(text: str) -> RawInvocationId:
-    """From `inv_1…`; raises MalformedMessage."""
+    """Parse `inv_1…`. Raises MalformedMessage."""
     try:
         return parse_id_text(text)
     except ValueError as error:

@@ -155,7 +155,7 @@ def _build_metadata(shape: _Metadata) -> SnapshotMetadata:
 
 
 def _version_text(written: int) -> str:
-    """Releases of format 1 take V1 only."""
+    """The version of a manifest in this format. Releases of format 1 accept only V1."""
     return "V1" if written == Format.FIRST else f"V1+format.{written}"
 
 
@@ -191,7 +191,7 @@ def _build_latest(shape: _Latest) -> LatestSnapshot:
     retained = tuple(_build_retained(known) for known in shape.retained_snapshots)
     if retained and retained[0] != newest:
         raise CodecError(f"latest.json: {newest.path} is not the first of the retained snapshots")
-    # A log has the number of its partition; only the first version did not say so.
+    # A log has the number of its partition. Only V1 omits it.
     log = shape.partition_id if shape.log_id is None else shape.log_id
     return LatestSnapshot(
         owner=_build_owner(shape, log),

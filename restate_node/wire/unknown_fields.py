@@ -18,11 +18,11 @@ from collections.abc import Hashable, Iterable
 from typing import Any, Final, cast
 
 NAMES: Final = ("id", "name", "node_id", "kind", "index", "version")
-"""Fields that tell one thing from another of its kind. A thing with another value is another."""
+"""The fields that identify a part. Parts that differ in one of them are different parts."""
 
 
 def keep_unknown(stored: Any, known: Any, edited: Any) -> Any:
-    """`edited`, with what `stored` has beyond `known`: plain dicts, lists and scalars."""
+    """Add the fields that `stored` has beyond `known` to `edited`. All are plain JSON values."""
     if stored == known:
         return edited
     if edited == known:
@@ -70,13 +70,13 @@ def _items(stored: list[Any], known: list[Any], edited: list[Any]) -> list[Any]:
 
 
 def _places(things: Iterable[tuple[Any, Any]]) -> dict[Hashable, Any]:
-    """Where each thing with a name stands."""
+    """The position of each part that has a name."""
     named = ((_name(thing), place) for place, thing in things)
     return {name: place for name, place in named if name is not None}
 
 
 def _name(thing: Any) -> Hashable:
-    """None: it is no thing, but a property of one."""
+    """The identity of a part. None if the value is only a property of a part."""
     match thing:
         case dict():
             fields = cast("dict[str, Any]", thing)

@@ -2,8 +2,8 @@
 
     01 | [dedup, partition key, command]        a union is an array that begins with its tag
 
-The first byte is the lowest format (`types.data_format`) that knows the record. So a cluster whose
-members know a newer format can still go back to an older release while nothing has needed it.
+The first byte is the lowest format (`types.data_format`) that can hold the record. So a cluster
+whose members know a newer format can still go back to an older release while nothing has needed it.
 
 A record is encoded once, by its writer, and decoded once by each replica.
 
@@ -80,7 +80,7 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
 
 
 def _is_new(command: Command) -> bool:
-    """Whether format 1 does not know it."""
+    """Whether the command needs a format above 1."""
     if isinstance(command, Invoke):
         return command.invocation.pieces > 0 or command.invocation.target.scope is not None
     if isinstance(command, AttemptProgress):
@@ -90,12 +90,12 @@ def _is_new(command: Command) -> bool:
 
 
 def format_of_record(record: bytes | memoryview) -> int:
-    """The lowest format that knows a record, which MUST have been decoded."""
+    """The lowest format that can hold the record, which MUST have been decoded."""
     return record[0]
 
 
 def decode_record(record: bytes | memoryview) -> Envelope | Unreadable:
-    """What the record says; never raises."""
+    """Decode a record. Never raises."""
     if not len(record):
         return Unreadable("the record is empty: the log is damaged")
     if record[0] < Format.FIRST:
