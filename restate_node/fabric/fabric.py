@@ -119,7 +119,7 @@ class Fabric:
             self._pool.submit(target, lane, request, on_reply, deadline)
 
     async def resolve(self, address: str) -> tuple[str, ...]:
-        """All addresses that a name stands for now. Raises Unreachable for an unknown name."""
+        """All addresses that a name resolves to now. Raises Unreachable for an unknown name."""
         return await self._transport.resolve(address)
 
     def notify(self, target: Target, message: msgspec.Struct) -> None:

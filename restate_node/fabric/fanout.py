@@ -18,7 +18,7 @@ from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
 
 Asked = TypeVar("Asked", bound=PlainNodeId | str)
-"""Members by id, or whatever nodes listen at addresses."""
+"""A member by id, or any node by address."""
 
 
 def ask_each(
@@ -29,7 +29,7 @@ def ask_each(
     *,
     timeout_s: float,
 ) -> Answers[Asked, ReplyType]:
-    """Answers in the order of their arrival. May be left at any time: nothing is left running."""
+    """The answers in order of arrival. The caller may stop at any time: nothing keeps running."""
     answers: Answers[Asked, ReplyType] = Answers(reply_type)
     for node in nodes:
         answers.expect(fabric, node, request, timeout_s)

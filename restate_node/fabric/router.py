@@ -1,4 +1,4 @@
-"""Which handler answers which request.
+"""Routes each request to its handler.
 
 A role registers a handler for each request type that it serves. Two shapes, by cost:
 
