@@ -9,7 +9,7 @@ from restate_node.runtime.ports import Clock
 
 
 class ClusterClock:
-    """A `Clock`. Its wall time is right although the clock of this node may be wrong."""
+    """A `Clock` with the cluster's wall time, even if the clock of this node is wrong."""
 
     def __init__(self, own: Clock, skews: ClockSkews) -> None:
         self._own = own

@@ -60,7 +60,7 @@ class Membership:
         rng: random.Random,
         disk_is_full: Callable[[], bool] = lambda: False,
     ) -> None:
-        """This node tells the others with its gossip what `disk_is_full` returns."""
+        """This node reports the result of `disk_is_full` in its gossip."""
         self._me = me
         self._fabric = fabric
         self._nodes = nodes
@@ -74,7 +74,7 @@ class Membership:
         self._announcement: asyncio.TimerHandle | None = None
         self._clocks = ClockSkews(options)
         self.clock: Clock = ClusterClock(clock, self._clocks)
-        """For times that other nodes read. Gossip tells the time of this node's own clock."""
+        """The clock for times that other nodes read. Gossip uses this node's own clock."""
         self.states: Watch[Mapping[PlainNodeId, NodeLiveness]] = Watch(self._detector.states())
         self.alive: Watch[frozenset[GenerationalNodeId]] = Watch(frozenset())
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
@@ -132,8 +132,8 @@ class Membership:
     async def _run(self) -> None:
         """Run until cancelled. Afterwards the node no longer ticks, but still answers.
 
-        A timer ticks, and not a task that sleeps: a task runs one turn of the loop after its timer.
-        Where a turn takes half a second, the node would beat once a second, and count as dead.
+        A timer drives the ticks, because a sleeping task wakes one turn of the loop later. If a
+        turn took half a second, the node would then beat once a second, and count as dead.
         """
         failure: asyncio.Future[None] = self._loop.create_future()
 

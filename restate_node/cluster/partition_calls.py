@@ -96,7 +96,7 @@ class PartitionCalls:
         """Calls that wait before their next attempt, because no leader has accepted them."""
 
     def start(self, tasks: TaskCenter) -> None:
-        """Start to end rounds whose leader is gone."""
+        """Start the task that ends a round when its leader is gone."""
         tasks.spawn(TaskKind.MEMBERSHIP, "calls follow leaders", self._follow_leaders())
 
     @property

@@ -20,7 +20,7 @@ Result = TypeVar("Result")
 
 
 class RuleStore:
-    """Both methods raise MetadataError and CodecError, and are safe to cancel."""
+    """Reads and edits the book. Methods raise MetadataError and CodecError, and are cancel-safe."""
 
     def __init__(self, client: MetadataClient) -> None:
         self._client = client
@@ -39,7 +39,7 @@ class RuleStore:
     async def change(
         self, edit: Callable[[RuleBook], tuple[RuleBook, Result]]
     ) -> tuple[RuleBook, Result]:
-        """Store an edit, and return what it returned. It runs again if another node was faster."""
+        """Store an edit, and return its result. The edit runs again if another node was faster."""
         edits: list[tuple[RuleBook, Result]] = []
 
         def edit_blob(blob: bytes | None) -> bytes | None:
