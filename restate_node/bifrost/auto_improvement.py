@@ -75,7 +75,7 @@ class AutoImprovement:
                 await asyncio.sleep(SETTLE_S * self._rng.uniform(0.5, 1.5))
 
     def _inputs(self) -> tuple[object, ...]:
-        """What starts a round when it changes. Chains change too often for that."""
+        """The values whose change starts a round. Chains change too often to be among them."""
         configuration = self._metadata.logs.value.configuration
         return self._metadata.nodes.revision, self._added.revision, configuration
 
