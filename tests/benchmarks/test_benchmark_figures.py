@@ -96,6 +96,6 @@ async def test_the_window_is_kept_full_and_drained() -> None:
 
 
 def test_batches_have_the_size_asked_for() -> None:
-    """Goal: what is measured is what was asked for. Method: count records and bytes."""
+    """Goal: batches have the requested size. Method: count records and bytes."""
     for batch in make_batches(3, 100):
         assert [len(record) for record in batch.records()] == [100, 100, 100]

@@ -113,7 +113,7 @@ async def test_a_plain_copy_leaves_nothing(tmp_path: Path, what: str) -> None:
 
 
 async def test_strain_sees_a_block_and_memory() -> None:
-    """Goal: what holds the loop is seen. How: compute for a while, and keep some memory."""
+    """Goal: a blocked loop is detected. How: compute for a while, and keep some memory."""
     with straining() as strain:
         await asyncio.sleep(0.05)
         kept = bytearray(b"x") * 40_000_000

@@ -54,7 +54,7 @@ class FakeBifrost:
 
 
 def metadata() -> MetadataCache:
-    """Log 0 stands on three nodes, of which N3 has become read-only."""
+    """Log 0 is stored on three nodes, of which N3 has become read-only."""
     nodes = {
         PlainNodeId(n): Node(
             f"node-{n}",

@@ -452,7 +452,7 @@ class Chaos:
         self._streams.append((writer, streaming))
 
     async def settled(self) -> None:
-        """Every writer that lives has sent everything and got its answers."""
+        """Wait until every live writer has sent all its records and received the replies."""
         for writer, streaming in self._streams:
             if writer.host.process.alive:
                 await streaming

@@ -233,8 +233,8 @@ def test_a_seal_wakes_callers_that_wait_for_the_tail(tell: Callable[[Story], Non
 
 
 def test_what_is_trimmed_is_gone_and_the_rest_stays(tell: Callable[[Story], None]) -> None:
-    """Goal: reads below the trim point say where to go on, the trim point never moves back, appends
-    go on. Method: trim in the middle of a batch, and again lower."""
+    """Goal: a read below the trim point returns where to continue, the point never moves back, and
+    appends still work. Method: trim in the middle of a batch, and again lower."""
 
     async def story(subject: Subject) -> None:
         for texts in (["a", "b", "c"], ["d", "e"]):

@@ -143,8 +143,8 @@ def test_a_log_of_two_goes_on_after_a_restart_of_all() -> None:
 
 
 def test_two_concurrent_tail_searches_agree() -> None:
-    """Goal: one end, one next segment. Method: N1 and N3 reconfigure at the same time; what either
-    reads is the same."""
+    """Goal: both searches agree on the tail and the next segment. Method: N1 and N3 reconfigure at
+    the same time, and then read the same records."""
 
     async def story(world: World) -> None:
         writer = await bereaved(world)

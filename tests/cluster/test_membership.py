@@ -71,7 +71,7 @@ class MemoryConnection:
 
 @dataclass
 class Network:
-    """Who listens where; a killed node is taken out together with its connections."""
+    """The listeners by address. Killing a node removes it and its connections."""
 
     acceptors: dict[str, FrameAcceptor] = field(default_factory=dict)
     connections: dict[str, list[MemoryConnection]] = field(default_factory=dict)

@@ -85,7 +85,7 @@ def test_another_cluster_is_refused(cache: MetadataCache) -> None:
 
 
 def test_the_directory_follows_the_nodes(cache: MetadataCache) -> None:
-    """Goal: addresses, generations and the own identity come from what is installed."""
+    """Goal: addresses, generations and the node's identity come from the installed metadata."""
     assert (cache.address_of(N2.id), cache.generation_of(N2.id)) == (None, 0)
     cache.install(MetadataKind.NODES_CONFIGURATION, nodes(1))
     assert (cache.address_of(N2.id), cache.generation_of(N2.id)) == (PEER.address, 3)
@@ -94,7 +94,7 @@ def test_the_directory_follows_the_nodes(cache: MetadataCache) -> None:
 
 
 def test_announcements_count_only_when_they_are_news(cache: MetadataCache) -> None:
-    """Goal: `newer` holds the best announcement per object and wakes for news alone."""
+    """Goal: `newer` holds the best announcement per object and wakes only for a newer one."""
     cache.install(MetadataKind.LOGS, Logs(Version(3)))
     revision = cache.newer.revision
     cache.observed(PEER, MetadataVersions(logs=3))
@@ -106,8 +106,8 @@ def test_announcements_count_only_when_they_are_news(cache: MetadataCache) -> No
 
 
 def test_unreadable_schema_leaves_what_was_known(cache: MetadataCache) -> None:
-    """Goal: a schema with what is not supported here costs a message, not the node. Method: one
-    that is fine, one that is not, another that is fine; the blobs are passed on as they came.
+    """Goal: an unsupported schema causes a log message, not a crash. Method: a valid schema, an
+    unsupported one, another valid one. The blobs are passed on unchanged.
     """
     fine = encode_schema(Schema(Version(1), {"dp_11": DEPLOYMENT}))
     cache.install_blob(MetadataKind.SCHEMA, fine)

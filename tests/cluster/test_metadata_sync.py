@@ -138,7 +138,7 @@ def test_a_version_that_never_was_costs_little() -> None:
 
 
 def test_an_idle_node_asks_now_and_then() -> None:
-    """Goal: what no frame told is found by the round; garbage in the store harms nothing."""
+    """Goal: polling finds versions that no frame announced. Garbage in the store is harmless."""
 
     async def story(world: SyncWorld) -> None:
         world.store = {LOGS_KEY: b"garbage"}
@@ -156,7 +156,7 @@ def test_an_idle_node_asks_now_and_then() -> None:
     [(TOMBSTONE, "removed"), (member(N1, generation=2), "another process runs as N1")],
 )
 def test_a_process_that_was_replaced_ends(one: Node | Tombstone, reason: str) -> None:
-    """Goal: removal and a newer life both end the old process, with a reason; the other goes on."""
+    """Goal: removal or a newer generation ends the old process with a reason. The other runs on."""
 
     async def story(world: SyncWorld) -> None:
         blob = encode_nodes_configuration(configuration(2, one))

@@ -58,7 +58,7 @@ def ctl(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> 
 
 @dataclass
 class Operable:
-    """N1 of three; everything that it was told to change is kept."""
+    """N1 of three nodes. It records every requested change."""
 
     node: FakeNode = field(default_factory=FakeNode)
     store: dict[str, bytes] = field(default_factory=dict[str, bytes])
@@ -130,7 +130,7 @@ class Operable:
         return decode_nodes_configuration(self.store[NODES_KEY])
 
     def knows(self, nodes: NodesConfiguration) -> None:
-        """Another nodes configuration, everywhere."""
+        """Install this nodes configuration in the node and in the store."""
         self.node.knows(nodes)
         self.store[NODES_KEY] = encode_nodes_configuration(nodes)
 

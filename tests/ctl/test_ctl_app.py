@@ -281,7 +281,7 @@ def test_failures_end_with_1_and_one_line(ctl: Ctl) -> None:
 
 
 class Provisioning:
-    """What a node that can be provisioned was asked."""
+    """Records the requests to a node that can be provisioned."""
 
     def __init__(self) -> None:
         self.requests: list[ProvisionClusterRequest] = []
@@ -362,7 +362,7 @@ def test_the_version_of_the_tool(ctl: Ctl, words: tuple[str, ...]) -> None:
 
 @pytest.mark.parametrize("words", [(), ("logs",), ("logs", "list"), ("status",)])
 def test_help_by_a_letter(ctl: Ctl, words: tuple[str, ...]) -> None:
-    """Goal: -h works at every level. How: it says what --help says."""
+    """Goal: -h works at every level. How: compare its output with that of --help."""
     ended = ctl(*words, "-h")
     assert ended.code == 0 and ended.stdout == ctl(*words, "--help").stdout
 

@@ -75,7 +75,7 @@ def test_config_set_refuses_what_cannot_be_met_unless_forced(ctl: Ctl) -> None:
 
 
 def test_config_set_dry_run_prints_the_plan(ctl: Ctl) -> None:
-    """Goal: what moves is listed, what stays is counted, nothing is written."""
+    """Goal: the plan lists the moves and counts the rest. The command writes nothing."""
     with Operable() as fake:
         fake.plan = operator.PlanConfigurationResponse(
             logs=[
@@ -206,7 +206,7 @@ def test_a_faster_rival_is_not_overwritten(ctl: Ctl) -> None:
     ],
 )
 def test_wrong_nodes_and_states(arguments: tuple[str, ...], code: int, said: str, ctl: Ctl) -> None:
-    """Goal: one line that says what is known."""
+    """Goal: a short error names the known nodes or states."""
     with Operable() as fake:
         ended = ctl("-s", fake.address, "nodes", "set-storage-state", *arguments)
     assert ended.code == code

@@ -44,7 +44,7 @@ def test_words_are_completed(words: list[str], expected: set[str]) -> None:
 
 
 def test_bash_reads_the_script(tmp_path: Path) -> None:
-    """Goal: the script is one that bash takes. Method: bash reads it, and says what it knows."""
+    """Goal: bash accepts the script. Method: bash loads it and prints the completion it defines."""
     script = tmp_path / "restatectl.bash"
     script.write_text(completion_script(Shell.BASH))
     told = subprocess.run(

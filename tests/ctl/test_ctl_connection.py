@@ -123,7 +123,7 @@ async def test_a_node_that_has_just_started_is_asked_again() -> None:
 
 
 async def test_not_provisioned_yet() -> None:
-    """Goal: the hint to provision, and who answered. How: a node without a cluster."""
+    """Goal: the error suggests provisioning and names the node. How: a node without a cluster."""
     async with FakeNode(None) as fresh, cluster(fresh.address) as found:
         with pytest.raises(NotProvisioned, match="restatectl provision") as caught:
             await found.nodes_configuration()
@@ -132,7 +132,7 @@ async def test_not_provisioned_yet() -> None:
 
 
 async def test_nodes_that_are_not_alive_are_passed_over() -> None:
-    """Goal: what a starting node knows may be old. How: one that shuts down, with metadata."""
+    """Goal: a node that is not alive may have stale metadata. How: ask one that shuts down."""
     async with FakeNode(1) as starting, cluster(starting.address) as found:
         starting.knows(members(3, starting.address))
         starting.ident.status = common_pb2.SHUTTING_DOWN
@@ -284,8 +284,8 @@ async def test_one_node_after_the_other_is_tried(
 
 
 async def test_the_same_answer_is_told_once() -> None:
-    """Goal: three nodes that agree are one line, and that somebody answered is not denied. How:
-    two refusals alike, then two nodes that are not there."""
+    """Goal: identical errors of three nodes make one line, which does not claim that no node
+    answered. How: two identical refusals, then two unreachable nodes."""
     internal, away = grpc.StatusCode.INTERNAL, grpc.StatusCode.UNAVAILABLE
     for statuses, beginning in (((internal,) * 2, "internal: "), ((away,) * 2, "no node could")):
         first, second = keyed_nodes(*statuses)

@@ -91,7 +91,7 @@ class Chains:
 def test_logs(
     arguments: tuple[str, ...], stdin: str, code: int, calls: int, said: str, ctl: Ctl
 ) -> None:
-    """Goal: each command asks for what was said, refuses what is wrong, exits accordingly."""
+    """Goal: each command sends its arguments, refuses bad ones, and sets its exit code."""
     fake = Operable()
     chains = Chains(fake)
     with fake:
@@ -226,7 +226,7 @@ class Group:
 
 
 def test_metadata_servers(ctl: Ctl) -> None:
-    """Goal: add is idempotent, remove waits for its turn, and who is no member is an error."""
+    """Goal: add is idempotent, remove waits for its turn, and a non-member is an error."""
     fake = Operable()
     Group(fake)
     with fake:

@@ -1,4 +1,4 @@
-"""`restatectl metadata-server recover`: what it tells, when it acts, and where it looks."""
+"""`restatectl metadata-server recover`: its output, when it acts, and which nodes it asks."""
 
 from __future__ import annotations
 

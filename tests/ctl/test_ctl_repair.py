@@ -54,7 +54,7 @@ class Repairs:
 
 
 def test_a_repair_is_watched_to_its_end(ctl: Ctl) -> None:
-    """Goal: it starts once, looks until it is over, and says what became of the node."""
+    """Goal: the command starts one repair, polls until it ends, and prints the node's state."""
     fake = Operable()
     done = said("done", **FOUND, logs_closed=[4, 0], bytes_copied=2_500_000)
     done.storage_state = "read-write"

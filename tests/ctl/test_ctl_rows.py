@@ -51,7 +51,7 @@ CORE = frozenset({Role.LOG_SERVER, Role.METADATA_SERVER, Role.WORKER})
 
 
 def text_of(report: Report) -> list[str]:
-    """What is printed on a pipe."""
+    """The lines of the report as printed to a pipe."""
     return render(report.blocks).splitlines()
 
 
@@ -101,7 +101,7 @@ TWO_LOGS = logs_of(8, {0: Chain((segment(0, 5, 61),)), 10: Chain((segment(10, 4,
 
 
 def test_nodes_list_is_that_of_the_page() -> None:
-    """Goal: the first table of the operations page, and who is alive. How: compare every line."""
+    """Goal: the first table of the operations page, plus liveness. How: compare every line."""
     alive = {PlainNodeId(1): True, PlainNodeId(2): False}
     core = "log-server | metadata-server | worker"
     assert text_of(nodes.list_report(three_nodes(), alive)) == [
@@ -247,7 +247,7 @@ def test_find_tail_rows_and_problems() -> None:
 
 
 def processor(**values: object) -> cluster_pb2.PartitionProcessorStatus:
-    """A leader in good health that was heard of 1170 ms ago."""
+    """A healthy leader that last reported 1170 ms ago."""
     status = cluster_pb2.PartitionProcessorStatus(
         planned_mode=cluster_pb2.LEADER,
         effective_mode=cluster_pb2.LEADER,
@@ -415,7 +415,7 @@ def test_log_servers_are_those_of_the_page() -> None:
 
 
 def test_metadata_servers_and_the_silent_ones() -> None:
-    """Goal: Raft members, and who does not answer. How: one answer, one new server, one failure."""
+    """Goal: list Raft members and silent nodes. How: one answer, one new server, one failure."""
     answer = metadata_server_svc_pb2.StatusResponse(
         status=common_pb2.MS_MEMBER,
         leader=1,

@@ -33,7 +33,7 @@ from restate_node.ctl.times import TimeFormat, TimeStyle, compact, precise, roug
     ],
 )
 def test_addresses_are_completed(text: str, shown: str, target: str | None) -> None:
-    """Goal: what is left out is filled in. How: a table of inputs, shown and dialled forms."""
+    """Goal: missing parts get defaults. How: a table of inputs, shown and dialled forms."""
     address = parse_address(text)
     assert str(address) == shown
     assert address.target == (target or shown)

@@ -60,7 +60,7 @@ class Stranger:
 
 @pytest.mark.parametrize("cluster", [CLUSTER, "?", ""])
 def test_a_stranger_is_told_nothing(cluster: str) -> None:
-    """Goal: not even the cluster's name. How: greetings of a stranger who guesses it, or not."""
+    """Goal: a stranger does not even learn the cluster's name. How: a right and a wrong guess."""
 
     async def story(world: FabricWorld) -> None:
         world.two.with_secret(SECRET)

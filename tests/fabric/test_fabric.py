@@ -156,7 +156,7 @@ def test_how_handlers_fail(
 
 
 def test_an_attempt_to_connect_has_a_limit() -> None:
-    """Goal: callers hear soon of a silent host. How: a cut, and a limit below their patience."""
+    """Goal: a call to a silent host fails early. How: a cut, and a limit below its timeout."""
 
     async def story(world: FabricWorld) -> None:
         world.network.cut("node-1", "node-2")
@@ -184,7 +184,7 @@ def test_an_attempt_to_connect_has_a_limit() -> None:
     ids=str,
 )
 def test_whom_one_cannot_call(target: object, code: RpcCode) -> None:
-    """Goal: strangers, other lives and dead hosts fail without an effect, by the deadline."""
+    """Goal: calls to strangers, other generations and dead hosts fail in time, without effect."""
 
     async def story(world: FabricWorld) -> None:
         began = world.loop.time()
@@ -236,9 +236,9 @@ def test_calls_under_way_end_when_the_peer_dies(death: Death) -> None:
 
 
 def test_a_stopping_node_ends_every_call() -> None:
-    """Goal: close answers calls under way and those that come later, in both directions; requests
-    being served are told too. Method: stop the tasks while a call waits for its connection, one for
-    its answer, one for its own node."""
+    """Goal: close answers pending and later calls in both directions, and notifies running
+    handlers. Method: stop the tasks while a call waits for its connection, one for its answer, one
+    for its own node."""
 
     async def story(world: FabricWorld) -> None:
         async def hang(_: Peer, request: GetLogletInfo) -> LogletInfo:
@@ -334,8 +334,8 @@ def test_messages_above_the_limit_of_a_frame(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_large_answers_to_a_slow_peer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: large answers that come together do not cost the connection; who gets none asks again.
-    Method: five at once, more than may wait for the peer; then one alone.
+    """Goal: simultaneous large replies do not break the connection. A caller that gets no reply
+    retries. Method: five at once, which exceeds the queue to the peer; then one alone.
     """
     monkeypatch.setattr(incoming, "LARGE_REPLY_BYTES", 10_000)
     monkeypatch.setattr(incoming, "LARGE_REPLY_BACKLOG_BYTES_MAX", 45_000)

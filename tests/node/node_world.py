@@ -42,7 +42,7 @@ class NodeWorld:
         return self._media[name]
 
     def start(self, name: str, **changes: Any) -> None:
-        """Start a process of that node; what becomes of it is kept in `causes` or `errors`."""
+        """Start a process of that node. Its outcome is recorded in `causes` or `errors`."""
         life = self._lives[name] = self.loop.boot(name)
         self.causes.pop(name, None)
         self.errors.pop(name, None)

@@ -1,4 +1,4 @@
-"""Loading a configuration: what wins, what is reported, what stops a node."""
+"""Loading a configuration: precedence, warnings, and errors that stop a node."""
 
 from __future__ import annotations
 
@@ -232,7 +232,7 @@ def test_a_bad_value_is_blamed_on_its_source() -> None:
 
 
 def test_a_bad_value_with_a_password_is_not_shown() -> None:
-    """Goal: no log tells a password. How: a proxy that the node cannot use."""
+    """Goal: passwords never appear in the log. How: a proxy that the node cannot use."""
     line = refusal(lambda: load('[worker.invoker]\nhttp-proxy = "socks5://me:word@proxy:1"'))
     assert "worker.invoker.http-proxy" in line and "word" not in line
 

@@ -50,7 +50,7 @@ BY_KIND: dict[Kind, Callable[[Random], Any]] = {
 
 
 def some_value(about: Setting, rng: Random) -> Any:
-    """Anything that the setting may have."""
+    """A random valid value for the setting."""
     if about.choices is not None:
         members = list(about.choices)
         one = about.kind is Kind.CHOICE
@@ -101,6 +101,6 @@ def test_any_options_survive_their_text(seed: int) -> None:
 
 
 def reloaded(options: NodeOptions) -> NodeOptions:
-    """What a node that is given the printed options runs with."""
+    """Print the options as TOML and load them again."""
     text = toml_text(options)
     return load_config(["-c", "dump.toml"], {}, lambda _: text, "host").options

@@ -33,7 +33,7 @@ from restate_node.types.settings import walk
     ],
 )
 def test_what_a_variable_spells(text: str, expected: object) -> None:
-    """Goal: the notation of Restate; what is neither list nor table is text. How: a table."""
+    """Goal: Restate's notation: a value that is neither list nor table is text. How: a table."""
     assert structured(text) == expected
 
 

@@ -1,4 +1,4 @@
-"""The launcher of three nodes: what it would start, what it says when one ends, how it ends all."""
+"""The launcher of three nodes: its commands, its message when a node exits, and its shutdown."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_stop_kills_who_does_not_listen(tmp_path: Path) -> None:
 
 
 def test_what_they_print_is_kept(tmp_path: Path) -> None:
-    """Goal: the log of a former life survives. How: start the same member twice."""
+    """Goal: the log of an earlier process survives. How: start the same member twice."""
     for _ in range(2):
         watch(start([member(tmp_path, "a", "print('here')")]), lambda child: None)
     assert (tmp_path / "a.log").read_text() == "here\nhere\n"

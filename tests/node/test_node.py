@@ -98,8 +98,8 @@ def test_killed_node_comes_back_in_its_next_life() -> None:
 def test_the_data_directory_tells_the_format_of_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: an older release can see that it must not open the directory. How: a member that tells
-    format 1 is upgraded while the node runs; look at the marker before and after.
+    """Goal: an older release can see that it must not open the directory. How: upgrade a member
+    that announces format 1 while the node runs; read the marker before and after.
     """
     monkeypatch.setattr(boot, "binary_version", lambda: "0.1.0")
 
@@ -142,8 +142,8 @@ def test_orderly_stop_says_why_and_ends_soon() -> None:
 
 
 def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
-    """Goal: one line says what to start, and the cluster does not take the log server for lost.
-    How: another format in the marker of the store.
+    """Goal: one line names the release to start, and the cluster does not consider the log server
+    lost. How: another format in the marker of the store.
     """
 
     async def scenario(world: NodeWorld) -> None:
@@ -168,7 +168,7 @@ def wipe(medium: SimMedium) -> None:
 
 
 def damage(medium: SimMedium) -> None:
-    """Only once: what the first start writes down must do for the next."""
+    """Damage the store only once: the second start must rely on what the first recorded."""
     if not medium.stores[LOG_STORE].lost_writes:
         medium.stores[LOG_STORE].damage(1)
 

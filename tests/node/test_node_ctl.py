@@ -1,4 +1,4 @@
-"""Who a node says it is, before and after joining, and what provisioning accepts."""
+"""A node's reported identity before and after joining, and the validation of provisioning."""
 
 from __future__ import annotations
 

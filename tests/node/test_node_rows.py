@@ -1,4 +1,4 @@
-"""What a node tells of itself to queries."""
+"""The rows that a node returns about itself to SQL queries."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def ask(own: OwnRows, table: str) -> msgspec.Struct | RpcFailure:
 
 
 def test_configuration_is_told_without_its_secrets() -> None:
-    """Goal: what this node really runs with, and nothing that opens doors. How: a secret key."""
+    """Goal: the rows show the effective configuration, without secrets. How: a secret key."""
     given = options(aws_secret_access_key="do not tell", aws_access_key_id="AKIA1")
     answer = ask(OwnRows(ME, given, bifrost=None, log_server=None), "config")  # type: ignore[arg-type]
     assert isinstance(answer, NodeRows)

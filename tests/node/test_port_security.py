@@ -1,4 +1,4 @@
-"""Who may use a port, by the options of its node."""
+"""How the options of a node restrict access to its ports."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def section(directory: Path, *lines: str) -> str:
     ],
 )
 def test_ports_that_are_open(tmp_path: Path, before: str, mode: str, found: list[str]) -> None:
-    """Goal: an operator learns what anybody may use. How: ports in three places, some secured."""
+    """Goal: an operator learns which ports are open to all. How: three locations, some secured."""
     security = PortSecurity(load(before + section(tmp_path, f'mode = "{mode}"')))
     assert security.open_ports(PORTS) == found
 

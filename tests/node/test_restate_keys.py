@@ -51,7 +51,7 @@ disable-eager-state = true
 
 
 def test_names_of_older_releases_are_read() -> None:
-    """Goal: what an old file says still holds, and wins over the new name. How: all of them."""
+    """Goal: old option names still work and override the new ones. How: set all of them."""
     loaded = load(OLD_NAMES)
     options, invoker = loaded.options, loaded.options.worker.invoker
     assert (invoker.connect_timeout_ms, invoker.eager_state_size_limit_bytes) == (7000, 0)

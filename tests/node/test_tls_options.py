@@ -1,4 +1,4 @@
-"""`[tls]` in a configuration: what follows from it, and what contradicts it."""
+"""`[tls]` in a configuration: derived values and conflicting options."""
 
 from __future__ import annotations
 

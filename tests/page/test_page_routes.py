@@ -53,7 +53,7 @@ def test_foreign_pages_are_refused(node: NodeProcess, path: str) -> None:
 
 @pytest.mark.process
 def test_handlers_get_no_headers_of_the_operator(node: NodeProcess) -> None:
-    """Goal: what a proxy adds for a login stays out of the call. How: read the journal."""
+    """Goal: a proxy's login headers do not reach the handler. How: read the journal."""
     sent = json.loads(ask(node, SEND, "Ada", **{"x-login": "private"})[2])["invocationId"]
     query = f"select entry_json from sys_journal where id = '{sent}' and index = 0"
     entry = ask(node, "/query", {"query": query})[2]
@@ -84,7 +84,7 @@ def test_the_page_is_small_and_packaged() -> None:
 
 
 def luminance(colour: list[float]) -> float:
-    """As WCAG 2 defines it."""
+    """The relative luminance of a colour, as WCAG 2 defines it."""
     red, green, blue = (c / 12.92 if c <= 0.04045 else ((c + 0.055) / 1.055) ** 2.4 for c in colour)
     return 0.2126 * red + 0.7152 * green + 0.0722 * blue
 

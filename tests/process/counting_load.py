@@ -40,7 +40,7 @@ async def add(ctx: restate.ObjectContext, amount: int) -> int:
 
 @tally.handler(kind="shared")
 async def total(ctx: restate.ObjectSharedContext) -> int:
-    """What was counted."""
+    """Return the current count."""
     return await ctx.get("count") or 0
 
 
@@ -73,7 +73,7 @@ class CountingLoad:
             thread.start()
 
     def wait_for_calls(self, more: int) -> None:
-        """Until all clients together have made that many calls from now on."""
+        """Wait until the clients together have made `more` further calls."""
         aim = sum(self.called.values()) + more
         eventually(
             lambda: sum(self.called.values()) >= aim,
@@ -90,7 +90,7 @@ class CountingLoad:
             assert not thread.is_alive(), "a call got no answer"
 
     def counted(self) -> dict[str, int]:
-        """What the objects say."""
+        """The count that each object reports."""
         return {name: self._total(name) for name in self.called}
 
     def _total(self, name: str) -> int:

@@ -1,4 +1,4 @@
-"""A deployment that can be registered and not be called: it only says what it is."""
+"""A deployment that serves only its manifest: it can be registered but not called."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MANIFEST = {
 
 @cache
 def counter_endpoint() -> str:
-    """Where it is; it serves until the tests end."""
+    """Start the endpoint and return its URL. It serves until the tests end."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), _Discovery)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return f"http://127.0.0.1:{server.server_port}/"
@@ -35,4 +35,4 @@ class _Discovery(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:
-        """Tests are quiet."""
+        """Suppress the request log."""

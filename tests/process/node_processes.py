@@ -145,7 +145,7 @@ class NodeProcess:
         return self
 
     def wait_ready(self, within_s: float = READY_WITHIN_S) -> NodeProcess:
-        """Until this life has printed its ready line."""
+        """Wait until the current process has printed its ready line."""
         eventually(self._is_ready, within_s, f"{self.name} is ready", [self])
         return self
 
@@ -159,12 +159,12 @@ class NodeProcess:
         return self.process
 
     def kill(self) -> None:
-        """As a power failure would."""
+        """Kill the process without warning, as a power failure would."""
         self.running.kill()
         self.running.wait()
 
     def terminate(self) -> Outcome:
-        """SIGTERM, and how long it took."""
+        """Send SIGTERM and return the outcome, including the time until the exit."""
         begun = monotonic()
         self.running.send_signal(signal.SIGTERM)
         code = self.running.wait(STOPPED_WITHIN_S * 4)
@@ -175,7 +175,7 @@ class NodeProcess:
         return self.running.wait(READY_WITHIN_S)
 
     def last_lines(self) -> str:
-        """What it printed last, for people."""
+        """The last lines of the node's log, for failure messages."""
         text = self.log.read_text("utf-8", "replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-LAST_LINES:])
 
@@ -186,7 +186,7 @@ class NodeProcess:
         return run(["restatectl", "--yes", "--address", self.address, *arguments])
 
     def ctl_json(self, *arguments: str) -> Any:
-        """What `--json` prints; the command must succeed."""
+        """Run a command with `--json` and parse its output. The command must succeed."""
         outcome = self.ctl(*arguments, "--json")
         assert outcome.code == 0, f"{outcome}\n{self.last_lines()}"
         return json.loads(outcome.out)
@@ -265,7 +265,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def end(nodes: Sequence[NodeProcess]) -> None:
-    """Nothing that a test started is left."""
+    """Kill the nodes that are still running."""
     for node in nodes:
         if node.process is not None and node.process.poll() is None:
             node.kill()

@@ -1,8 +1,8 @@
-"""A log server whose disk takes no more: it stops acknowledging, the cluster goes on without it,
-and it comes back when there is space.
+"""A log server with a full disk stops acknowledging. The cluster continues without it, and the
+server returns when there is space.
 
-The kernel's limit on the size of a file stands in for a full disk: it needs no rights, and can be
-set on a process that runs.
+The kernel's limit on file size simulates the full disk. It needs no privileges and can be set on a
+running process.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
 
 
 def log_server_status(node: NodeProcess) -> str:
-    """What the node says of its log server."""
+    """The log server status in the node's health response."""
     return str(json.loads(http(f"{node.address}health")[1])["log_server_status"])
 
 

@@ -74,7 +74,7 @@ def refuses_writes(nodes: Sequence[NodeProcess]) -> bool:
 
 
 def check_reads(node: NodeProcess) -> None:
-    """What needs no metadata write goes on: inspection, and appends."""
+    """Check that inspection and appends still work: they need no metadata write."""
     for command in (
         ("nodes", "list"),
         ("logs", "list"),
@@ -100,9 +100,9 @@ def test_reads_go_on_without_a_majority(nodes: list[NodeProcess]) -> None:
 
 
 def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Path) -> None:
-    """Goal: the cluster goes on from one member: nothing without --accept-loss, afterwards writes,
-    new members, and no harm from an old one that comes back. How: kill two, wipe one of them, and
-    start the third anew, so that it knows no other node; recover by its address."""
+    """Goal: the cluster recovers from one member, but only with --accept-loss. It then accepts
+    writes and new members, and a returning old member does no harm. How: kill two, wipe one of
+    them, and restart the third, so that it knows no other node; recover by its address."""
     survivor, returning, lost, fresh = nodes
     before = survivor.ctl_json("config", "get")
     refused = survivor.ctl("metadata-server", "recover", "--from", "N1", "--accept-loss")
@@ -130,7 +130,7 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
     returning.start().wait_ready()
 
     def told_off() -> bool:
-        """Until it has heard of the others, it takes itself for the member that it was."""
+        """The returning node considers itself a member until it hears from the others."""
         outcome = returning.ctl("metadata-server", "add-node", "N2")
         return outcome.code == 1 and "continued without it" in outcome.err
 
@@ -141,7 +141,7 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
     lost.start().wait_ready()
 
     def added() -> bool:
-        """It may have to hear first that it has joined."""
+        """The node may first have to learn that it has joined."""
         return survivor.ctl("metadata-server", "add-node", "N3").code == 0
 
     eventually(added, 60, "N3 is added", nodes)

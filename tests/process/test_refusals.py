@@ -1,4 +1,4 @@
-"""What a node refuses to start with: exit 1, one line that says what to change, nothing written."""
+"""When a node refuses to start, it exits with 1, prints one line of advice, and writes nothing."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.process
 
 @pytest.fixture(autouse=True)
 def environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing of the person who runs the tests."""
+    """Remove the user's RESTATE variables from the environment."""
     for name in [name for name in os.environ if name.startswith("RESTATE")]:
         monkeypatch.delenv(name)
 
@@ -173,7 +173,7 @@ def test_a_directory_of_another_node(stopped: NodeProcess, tmp_path: Path) -> No
 
 
 def test_a_broken_marker(stopped: NodeProcess, tmp_path: Path) -> None:
-    """Goal: a marker that cannot be read is not taken for none. How: garbage in its place."""
+    """Goal: an unreadable marker does not count as absent. How: garbage in its place."""
     node = NodeProcess(tmp_path, "broken")
     (node.data / "broken").mkdir(parents=True)
     (node.data / "broken" / ".cluster-marker").write_bytes(b"\x00garbage")

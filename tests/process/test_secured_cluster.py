@@ -21,7 +21,7 @@ WITHIN_S = 180.0
 
 
 def secure(node: NodeProcess, directory: Path, mode: str, *, alone: bool) -> None:
-    """What the next start reads. Clients keep plaintext: this is about nodes."""
+    """Set the options for the next start. Clients keep plaintext: this test is about nodes."""
     node.release = None
     node.scheme = "http" if mode == "allow" else "https"
     node.tables = [

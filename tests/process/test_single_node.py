@@ -264,5 +264,5 @@ def test_sigterm_is_an_orderly_end(tmp_path_factory: pytest.TempPathFactory) -> 
 
 
 def generation(node: NodeProcess) -> int:
-    """Of the only member."""
+    """The generation of the cluster's only node."""
     return int(node.ctl_json("nodes", "list")["nodes"][0]["generation"])

@@ -33,7 +33,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def created(node: NodeProcess, *arguments: str) -> list[dict[str, Any]]:
-    """What `create-snapshot` reports; there may be no leader yet."""
+    """Run `create-snapshot` and return its report. Retry while there is no leader."""
 
     def attempt() -> bool:
         return node.ctl("snapshots", "create-snapshot", "all").code == 0

@@ -19,13 +19,13 @@ LINES_MAX = 15
 
 @pytest.fixture(autouse=True)
 def environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing of the person who runs the tests."""
+    """Remove the user's own settings from the environment."""
     clean_environment()
     monkeypatch.delenv("RUST_LOG", raising=False)
 
 
 def start(nodes: list[NodeProcess]) -> list[list[str]]:
-    """What each node logs until it serves."""
+    """Start the nodes and return the log of each up to its "serving" line."""
 
     def until_serving(node: NodeProcess) -> list[str]:
         lines = node.log.read_text("utf-8").splitlines()

@@ -44,7 +44,7 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProce
 
 
 def query(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
-    """Rows, as soon as all partitions are led."""
+    """Run the query and return its rows, once all partitions have a leader."""
 
     def rows() -> tuple[list[dict[str, Any]]] | None:
         headers = {"content-type": "application/json", "accept": "application/json"}

@@ -66,12 +66,12 @@ def trio(directory: Path) -> list[NodeProcess]:
 
 
 def alive(nodes: Sequence[NodeProcess]) -> list[NodeProcess]:
-    """Those that run."""
+    """The nodes whose process is running."""
     return [node for node in nodes if node.running.poll() is None]
 
 
 def leaders(nodes: Sequence[NodeProcess]) -> dict[int, str]:
-    """The node that leads each partition; what a node that answers knows."""
+    """The leader of each partition, as a running node reports it."""
     outcome = alive(nodes)[0].ctl_json("partitions", "list")
     return {
         row["partition"]: row["node"].split(":")[0]
@@ -81,7 +81,7 @@ def leaders(nodes: Sequence[NodeProcess]) -> dict[int, str]:
 
 
 def identity(nodes: Sequence[NodeProcess], node: NodeProcess) -> tuple[str, int]:
-    """`N2` and its generation."""
+    """The node's id, such as `N2`, and its generation."""
     for row in alive(nodes)[0].ctl_json("nodes", "list")["nodes"]:
         if row["name"] == node.name:
             return row["id"], row["generation"]
@@ -95,7 +95,7 @@ def offline(nodes: Sequence[NodeProcess]) -> set[str]:
 
 
 def storage_state(nodes: Sequence[NodeProcess], name: str) -> str:
-    """What the cluster knows of a log server, by its id."""
+    """The storage state of the log server with this id."""
     servers = alive(nodes)[0].ctl_json("replicated-loglet", "servers")["servers"]
     return next(row["storage_state"] for row in servers if row["node"] == name)
 
@@ -145,10 +145,10 @@ def test_a_killed_leader_is_replaced_and_comes_back(nodes: list[NodeProcess]) ->
 
 
 def test_a_log_server_that_lost_its_data(nodes: list[NodeProcess]) -> None:
-    """Goal: lost copies are never taken for read. How: wipe the log store of a stopped member.
+    """Goal: readers never rely on lost copies. How: wipe the log store of a stopped member.
 
-    The node says so and stops, as often as it is started; the cluster knows and goes on.
-    """
+    At every start the node reports the loss and stops. The cluster records the loss and
+    continues."""
     victim = nodes[2]
     write_to_all_partitions(nodes[0], "before")
     name, _ = identity(nodes, victim)
@@ -185,7 +185,7 @@ def test_a_log_server_is_repaired_from_its_peers(nodes: list[NodeProcess]) -> No
     stopped = first.ctl(*repair)
     assert stopped.code == 1 and "repair-after-data-loss" in stopped.err
     victim.tables = ["log-server.repair-after-data-loss = true"]
-    victim.starts -= 1  # the life that ended had no ready line
+    victim.starts -= 1  # the failed start printed no ready line
     victim.start().wait_ready()
     write_to_all_partitions(first, "meanwhile")
     assert storage_state(nodes, name) == "data-loss"

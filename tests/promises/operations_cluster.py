@@ -105,11 +105,11 @@ class OperatedCluster:
         return len(leading) == self.partitions and steady and whole
 
     def end(self) -> None:
-        """Nothing is left."""
+        """Kill the nodes that are still running."""
         end(self.nodes)
 
     def alive(self) -> list[NodeProcess]:
-        """Those that run."""
+        """The nodes whose process is running."""
         return [n for n in self.nodes if n.process is not None and n.process.poll() is None]
 
     # ------------------------------------------------------------ the page
@@ -123,7 +123,7 @@ class OperatedCluster:
         return run(words, variables=variables, answers=answers)
 
     def shown(self, line: str, answers: str = "") -> str:
-        """What a command prints that must succeed."""
+        """Run a command that must succeed, and return its output."""
         outcome = self.page(line, answers)
         assert outcome.code == 0, f"{line}: {outcome}"
         return outcome.out
@@ -140,22 +140,22 @@ class OperatedCluster:
         return table(outcome.out, PARTITIONS)
 
     def leaders(self) -> dict[str, str]:
-        """`N2` by partition id."""
+        """The id of the leader, such as `N2`, by partition id."""
         rows = [row for row in self.processors() if row["MODE"] == "Leader"]
         return {row["ID"]: row["NODE"].split(":")[0] for row in rows if row["STATUS"] == "Active"}
 
     def states(self) -> dict[str, str]:
-        """Storage state by `N2`."""
+        """The storage state by node id, such as `N2`."""
         rows = table(self.shown("restatectl replicated-loglet servers"), SERVERS)
         return {row["NODE"]: row["STORAGE-STATE"] for row in rows}
 
     def id_of(self, node: NodeProcess) -> str:
-        """`N2` for a member."""
+        """The id of a member, such as `N2`."""
         rows = table(self.shown("restatectl nodes list"), NODES)
         return next(row["NODE"] for row in rows if row["NAME"] == node.name)
 
     def until(self, probe: Callable[[], object], what: str) -> None:
-        """Wait until the cluster has followed."""
+        """Wait until `probe` succeeds."""
         eventually(probe, FOLLOWED_WITHIN_S, what, self.nodes)
 
     # ------------------------------------------------------------ its users

@@ -108,7 +108,7 @@ class Shell:
         )
 
     def paste(self, commands: str) -> str:
-        """What the commands print."""
+        """Paste the commands into the shell and return their output."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(f"{commands.rstrip()}\necho {DONE}\n")

@@ -1,4 +1,4 @@
-"""What a stopped node has in the database of a partition, to compare replicas."""
+"""Reads the database of a partition on a stopped node, to compare replicas."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Mistakes of an operator against real nodes: one clear line, a failing exit code, and no change.
-The nodes go on.
+"""Operator mistakes against real nodes cause one clear line, a failing exit code, and no change.
+The nodes keep running.
 
-The second table says the same to the nodes directly, as Restate's own restatectl does: what it
-prints is the gRPC status and its text.
+The second table sends the same mistakes directly to the nodes, as Restate's own restatectl does.
+That tool prints the gRPC status and its text.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ CALLS = [
 
 @pytest.fixture(scope="module", autouse=True)
 def unharmed(calm: OperatedCluster) -> Iterator[None]:
-    """After all of it the cluster is as it was: no change, no error told, everybody healthy."""
+    """Check afterwards that nothing changed, no node logged an error, and all are healthy."""
     before = (calm.shown("restatectl config get"), calm.states(), calm.logs())
     yield
     assert (calm.shown("restatectl config get"), calm.states(), calm.logs()) == before

@@ -52,7 +52,7 @@ def contents(directory: Path) -> dict[str, bytes]:
 
 
 def refused_snapshot(cluster: OperatedCluster) -> str:
-    """The one line of a snapshot that cannot be made; the node lives and writes on."""
+    """Return the one-line error of a failed snapshot. The node must still accept writes."""
     outcome = cluster.page("restatectl snapshots create-snapshot 0 --request-timeout 60000")
     assert (outcome.code, outcome.err.count("\n")) == (1, 1), outcome
     assert http(f"{cluster.nodes[0].address}health")[0] == 200
@@ -146,9 +146,9 @@ def test_two_clusters_on_one_prefix(clusters: list[OperatedCluster], tmp_path: P
 
 @pytest.mark.parametrize("damage", ["changed", "cut", "missing"])
 def test_damaged_snapshots(clusters: list[OperatedCluster], tmp_path: Path, damage: str) -> None:
-    """Goal: what is not what was published never becomes state. How: the largest file of the only
-    snapshot is damaged while the log is trimmed and the store lost; the processor parks and says
-    which; with the file back it goes on by itself."""
+    """Goal: a damaged snapshot never becomes state. How: damage the largest file of the only
+    snapshot while the log is trimmed and the store lost. The processor parks and logs the reason.
+    It resumes by itself when the file is restored."""
     cluster = clusters[0]
     directory = tmp_path / "repository"
     directory.mkdir()

@@ -17,7 +17,7 @@ BASES = ("11000", "12000", "13000")
 
 
 def test_expected_lines_are_compared_where_it_matters() -> None:
-    """Goal: the comparison can fail. How: outputs that differ in what counts, and in what not."""
+    """Goal: the comparison can fail. How: outputs with relevant and irrelevant differences."""
     row = Paste("restatectl logs list", "…\n0     3    0_2  {node: 2}  N2:1  [N1, N2]")
     assert row.matches("Log chain v7\n0    41   0_9  {node: 2}  N1:4  [N1, N2] \n")
     assert not row.matches("0    41   0_9  {node: 1}  N1:4  [N1, N2]\n")

@@ -60,8 +60,8 @@ def test_o2_addresses_of_sockets_and_variables(calm: OperatedCluster) -> None:
 
 
 def test_o3_nodes_list(calm: OperatedCluster) -> None:
-    """Goal: who is in the cluster, in which life, where, with which roles. How: compare with what
-    was started; the founder is in its second life."""
+    """Goal: the list shows each node with generation, address and roles. How: compare with the
+    started nodes; the founder is in its second generation."""
     shown = calm.shown("restatectl nodes list")
     assert re.fullmatch(r"Node Configuration \(v\d+\)", shown.splitlines()[0])
     rows = table(shown, NODES)

@@ -20,13 +20,13 @@ RAISE = "restatectl config set --log-replication 2 --partition-replication 2"
 
 @pytest.fixture
 def single(empty: OperatedCluster) -> OperatedCluster:
-    """One node, everything once."""
+    """One node with replication 1."""
     empty.replication = 1
     return empty.start(1)
 
 
 def difference(before: int, after: int) -> list[str]:
-    """What the page shows before it asks."""
+    """The diff that the page shows before the confirmation prompt."""
     return [
         "⚙️ Cluster Configuration",
         " Number of partitions: 2",
@@ -48,7 +48,7 @@ def grow(cluster: OperatedCluster, count: int) -> None:
 
 
 def typed(command: list[str], variables: dict[str, str], answer: bytes) -> tuple[int, str]:
-    """A command on a terminal of its own, on which somebody types; its code, and the screen."""
+    """Run a command on its own terminal and type `answer`. Return exit code and screen."""
     ours, theirs = pty.openpty()
     child = subprocess.Popen(
         guarded(command),
@@ -108,8 +108,8 @@ def test_o7_config_set_asks_with_a_difference(trio: OperatedCluster) -> None:
 
 
 def test_o7_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
-    """Goal: no log is stopped by a slip. How: more copies than nodes, values that are none, a
-    number of partitions that is fixed; nothing may change."""
+    """Goal: an operator's mistake cannot stop a log. How: more copies than nodes, invalid values, a
+    change of the fixed number of partitions; nothing may change."""
     before = calm.shown("restatectl config get")
     refused = {
         "--log-replication 7": "{node: 7} cannot be met by 3 log servers in read-write",

@@ -43,8 +43,8 @@ def servers(shared: OperatedCluster) -> Iterator[OperatedCluster]:
 
 
 def wait_for_nodesets(cluster: OperatedCluster, wanted: set[str]) -> None:
-    """Until the open segment of every log is on just these log servers. A log that could not be
-    written for a while has none."""
+    """Wait until the open segment of every log is on exactly these log servers. A log that was
+    unwritable for a while has no open segment."""
 
     def there() -> bool:
         nodesets = [row["NODESET"] for row in cluster.logs()]

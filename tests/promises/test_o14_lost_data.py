@@ -33,10 +33,10 @@ def aborts(node: NodeProcess, name: str) -> None:
 
 
 def test_o14_a_node_id_that_was_used_again(trio: OperatedCluster) -> None:
-    """Goal: records are never taken for read by a server that lost them, and an operator who knows
-    better gets the node back. How: a second node of the same name with an empty directory, while
-    the first runs; both stop, and stop again with the page's line, until --force; nothing is
-    lost."""
+    """Goal: readers never rely on a server that lost its records, and an operator can force the
+    node back in. How: a second node of the same name with an empty directory, while the first runs;
+    both stop, and stop again with the page's line, until --force; nothing is lost.
+    """
     victim = trio.nodes[2]
     name = trio.id_of(victim)
     trio.write("before")

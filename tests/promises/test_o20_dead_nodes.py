@@ -15,8 +15,8 @@ LONG_AGO = re.compile(r"(\d+ \w+, )*(\d+ seconds? and )?\d+ (ms|seconds?|minutes
 
 
 def test_o20_a_dead_node_is_listed_and_its_leaders_move(trio: OperatedCluster) -> None:
-    """Goal: an operator sees who is gone for how long, and the cluster goes on. How: kill -9 a node
-    that leads; watch the list, the leaders, `status`; start it again."""
+    """Goal: an operator sees which node is dead and for how long, and the cluster keeps working.
+    How: kill -9 a node that leads; watch the list, the leaders, `status`; start it again."""
     led = trio.leaders()
     victim = next(node for node in trio.nodes if trio.id_of(node) in led.values())
     name = trio.id_of(victim)

@@ -34,8 +34,8 @@ COMMANDS = {
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_procedure(name: str) -> None:
-    """Goal: who follows the page gets out of trouble. How: run the script, which checks each step;
-    it must come to its end, with the page's commands."""
+    """Goal: the procedure on the page solves the problem. How: run the script, which checks each
+    step. It must finish, and it must use the page's commands."""
     clean_environment()
     path = f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"
     with subprocess.Popen(

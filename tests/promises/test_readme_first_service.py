@@ -32,7 +32,7 @@ def first_service() -> str:
 
 
 def generation(printed: str) -> int:
-    """Which life of N1 the list of nodes shows."""
+    """The generation of N1 in the printed list of nodes."""
     found = re.search(r"^N1 +(\d+) ", printed, re.MULTILINE)
     assert found, printed
     return int(found[1])

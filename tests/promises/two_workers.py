@@ -36,7 +36,7 @@ def start_two_workers(cluster: OperatedCluster, first: Sequence[str] = ()) -> No
 
 
 def lose_store(node: NodeProcess) -> None:
-    """What a stopped worker knows of its partitions is gone."""
+    """Delete the partition stores of a stopped worker."""
     shutil.rmtree(node.data / node.name / "db")
 
 
@@ -51,7 +51,7 @@ def trim(cluster: OperatedCluster, to: int = 0) -> int:
 
 
 def applied(cluster: OperatedCluster, node: str = "N1") -> int:
-    """How far a replica of partition 0 is; 0 when it does not say."""
+    """The applied LSN of the node's replica of partition 0, or 0 if it reports none."""
     for row in cluster.processors():
         if row["ID"] == "0" and row["NODE"].startswith(f"{node}:") and row["APPLIED"] != "-":
             return int(row["APPLIED"])
@@ -59,7 +59,7 @@ def applied(cluster: OperatedCluster, node: str = "N1") -> int:
 
 
 def is_parked(node: NodeProcess, line: str) -> None:
-    """The processor says the line and waits; its node lives."""
+    """Start the node. Its processor must log `line` and wait, while the node keeps running."""
     said = node.log.stat().st_size if node.log.exists() else 0
     node.start()
 

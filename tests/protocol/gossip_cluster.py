@@ -28,7 +28,7 @@ def life(node: int, generation: int = 1) -> GenerationalNodeId:
 
 @dataclass
 class Process:
-    """One running life of a node."""
+    """One running process of a node."""
 
     detector: FailureDetector
     next_tick_ms: int
@@ -58,7 +58,7 @@ class Cluster:
             self.start(node)
 
     def start(self, node: int, *, ready: bool = True) -> None:
-        """A first or a new life; everybody knows its generation at once."""
+        """Start or restart a node. All others learn its generation at once."""
         me = life(node, self.generations[node])
         detector = FailureDetector(
             me, self.unix_ms(), self.options, random.Random(self.rng.random()), self.now_s()
@@ -111,7 +111,7 @@ class Cluster:
                 check()
 
     def run_until(self, condition: Callable[[], bool], limit_ms: int) -> int:
-        """How long it took; fails if it never happened."""
+        """Run until the condition holds and return the elapsed time. Fail after `limit_ms`."""
         start = self.now_ms
         while not condition():
             assert self.now_ms - start < limit_ms, f"not within {limit_ms} ms: {self.view()}"
@@ -122,14 +122,14 @@ class Cluster:
         return self.processes[observer].detector.states()[PlainNodeId(node)]
 
     def view(self) -> dict[int, dict[int, str]]:
-        """Everybody's opinion of everybody."""
+        """For each observer, the state that it assigns to each node."""
         return {
             observer: {node: state.value for node, state in process.detector.states().items()}
             for observer, process in self.processes.items()
         }
 
     def all_think(self, node: int, state: NodeLiveness) -> bool:
-        """Everybody else has that opinion of the node."""
+        """Whether all other nodes see `node` in this state."""
         return all(self.state(o, node) is state for o in self.processes if o != node)
 
     def all_alive(self) -> bool:

@@ -81,7 +81,7 @@ class Server:
         self.restart()
 
     def restart(self, looks: bool = True) -> None:
-        """Come up with what the disk has; without a look, nothing is taken for stored."""
+        """Restart from the disk. Unless `looks` is set, assume no record to be stored."""
         spans = self.spans()
         tail = spans[-1].tail if spans else LogletOffset(1)
         start = loglet_runs.unbroken_from(spans, self.kept.trim_point) if looks else None
@@ -170,7 +170,7 @@ class Server:
             reply()
 
     def digest(self, request: GetDigest) -> Digest:
-        """From the disk, not the queue: a digest speaks of durable records."""
+        """Read the disk, not the queue: a digest covers only durable records."""
         window = Span(request.from_offset, LogletOffset(request.to_offset + 1))
         entries = loglet_runs.digest(self.spans(), window, self.state.trim_point)
         return Digest(self.state.header(), entries)
@@ -225,7 +225,7 @@ class World:
         self.send(lambda: None if node in self.lost else ask(self.servers[node]))
 
     def deliver(self) -> None:
-        """One message, mostly of the older ones."""
+        """Take one random message from the network, preferring older ones."""
         if not self.network:
             return
         position = int(len(self.network) * self.chance.random() ** 3)
@@ -321,13 +321,13 @@ class World:
     # ------------------------------------------------------------ a store is lost
 
     def lose(self) -> None:
-        """One server forgets everything and says nothing any more."""
+        """A random server loses all its data and stops answering."""
         node = self.chance.choice(self.nodes)
         self.servers[node] = Server()
         self.lost.add(node)
 
     def declare(self) -> None:
-        """The configuration says that it has lost its data."""
+        """Mark the lost servers as such in the configuration."""
         if self.lost != self.declared:
             self.declared = frozenset(self.lost)
             self.quorum = copies(self.size, self.replication, lost=self.declared)

@@ -118,7 +118,7 @@ def test_the_graylist_yields_when_it_must() -> None:
 
 
 def test_an_answer_ends_the_penalty() -> None:
-    """Goal: who answers is welcome. Method: fail, then a late OK, then the next group."""
+    """Goal: a reply takes a node off the graylist. Method: fail, a late OK, the next group."""
     graylist = Graylist(PENALTY_MS)
     one = wave(graylist=graylist)
     one.next_wave(0)

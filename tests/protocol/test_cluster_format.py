@@ -29,12 +29,12 @@ from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_con
     ],
 )
 def test_what_a_version_tells(binary_version: str | None, expected: int) -> None:
-    """Goal: a node that tells nothing knows format 1. Method: a table."""
+    """Goal: a node that announces no format supports format 1. Method: a table."""
     assert format_of(binary_version) == expected
 
 
 def test_a_node_tells_its_own() -> None:
-    """Goal: others learn what this release knows. Method: with and without build metadata."""
+    """Goal: a node announces its supported format. Method: with and without build metadata."""
     assert format_of(binary_version()) == HIGHEST_FORMAT
     assert format_of(told_version("0.2.0+g12ab")) == HIGHEST_FORMAT
 

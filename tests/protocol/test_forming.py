@@ -1,4 +1,4 @@
-"""Which node founds a cluster, as a table: what one round has shown, and what follows from it."""
+"""Which node founds a cluster: a table of the results of one round and the decision for each."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ TABLE: list[tuple[str, Look, Verdict | str]] = [
         look(AUTO, LOOKING, down(1, 0, 99)),
         "does not answer (refused)",
     ),
-    # Names: of two families, and such that may stand for more nodes later.
+    # Names with two address families, and names that may resolve to more nodes later.
     ("IPv6 refuses", look(AUTO, CANDIDATE, at(2, 0), down(2, 0, ipv6=True)), Found()),
     (
         "a name without other nodes yet",
@@ -168,7 +168,7 @@ TABLE: list[tuple[str, Look, Verdict | str]] = [
 
 @pytest.mark.parametrize(("case", "seen", "expected"), TABLE, ids=[row[0] for row in TABLE])
 def test_what_follows_from_a_round(case: str, seen: Look, expected: Verdict | str) -> None:
-    """Goal: one founder, and a reason for everybody who waits. How: table; a text is a reason."""
+    """Goal: one node founds, and each waiting node has a reason. How: table; a text is a reason."""
     verdict = decide(seen)
     if isinstance(expected, str):
         assert isinstance(verdict, Wait) and expected in verdict.reason, (case, verdict)

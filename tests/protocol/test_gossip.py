@@ -196,7 +196,7 @@ def test_one_message_per_tick_to_few_peers() -> None:
 
 
 def test_leadership_is_told_at_once_and_again_later() -> None:
-    """Goal: news goes to all who are up, and the whole table goes out every tenth tick.
+    """Goal: a change goes to all live nodes, and the whole table goes out every tenth tick.
 
     Method: announce, flush, tick.
     """
@@ -247,7 +247,7 @@ def test_patient_time(steps_s: list[float], elapsed_s: float, was_away: bool) ->
 
 
 def test_gossip_survives_the_wire() -> None:
-    """Goal: what is sent is what is read, enums included. Method: encode and decode one of all."""
+    """Goal: gossip survives encoding, enums included. Method: encode and decode each kind."""
     message = gossip(beat(1, 3), beat(2, 4), lonely=True, leaderships=(leadership(1, 2),))
     method = rpc_catalog.method_of(message)
     assert method.request_decoder.decode(rpc_catalog.encode(message)) == message
@@ -256,8 +256,8 @@ def test_gossip_survives_the_wire() -> None:
 
 
 def test_full_disks_are_told() -> None:
-    """Goal: each node knows whose disk is full, and since when. Method: one detector tells another;
-    then there is space, it tells it again, and it leaves the cluster.
+    """Goal: each node knows whose disk is full, and since when. Method: one detector reports a full
+    disk to another, then free space, then a full disk again, and then leaves the cluster.
     """
     first, second = (
         detector(life(2)),

@@ -1,4 +1,4 @@
-"""The handshake, as a table: who is talked to, and who is believed."""
+"""The handshake as a table: which peers a node accepts, and which it trusts."""
 
 from __future__ import annotations
 
@@ -88,8 +88,8 @@ def test_whom_to_believe(
     ],
 )
 def test_protocol_versions(spoken: tuple[int, ...], expected: Welcome | str) -> None:
-    """Goal: nodes of several releases talk in the newest version that both know, and 0.1.0, which
-    tells one number only, is one of them. Method: a table of what the other node tells.
+    """Goal: two nodes use the newest version that both support. This includes release 0.1.0, which
+    announces only one number. Method: a table of the peer's announcements.
     """
     verdict = answer(ME, Hello(spoken[0], "c", 7, None, 0, b"", *spoken[1:]), known)
     if isinstance(expected, Welcome):

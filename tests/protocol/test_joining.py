@@ -1,4 +1,4 @@
-"""Becoming a member: names are members, generations are lives, ids are never given out twice."""
+"""Joining: a name identifies a member, a generation one of its starts, and ids are never reused."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def joined(configuration: NodesConfiguration, who: JoiningProcess) -> Joined:
 
 
 def test_founder_is_alone_in_its_first_life() -> None:
-    """Goal: what a new cluster starts with. How: look at the first configuration."""
+    """Goal: a new cluster has only its founder. How: inspect the first configuration."""
     configuration = founded()
     founder = configuration.by_name("node-1")
     assert founder is not None
@@ -63,8 +63,8 @@ def test_founder_is_alone_in_its_first_life() -> None:
 
 
 def test_an_older_release_cannot_join_what_it_cannot_read() -> None:
-    """Goal: a way back ends with one line. How: members that all know a later format, then one that
-    does not.
+    """Goal: an impossible downgrade fails with a one-line error. How: members that all support a
+    later format, then one that does not.
     """
     founder = candidate("node-1", binary_version="9.1.0+format.99")
     configuration = first_configuration(founder, "c", 42, (), NOW)

@@ -87,7 +87,7 @@ def test_a_late_claim_is_not_announced() -> None:
 @pytest.mark.parametrize("state", list(RunState))
 @pytest.mark.parametrize("event", list(ElectionEvent))
 def test_illegal_events_tell_their_story(state: RunState, event: ElectionEvent) -> None:
-    """Goal: the machine never wanders. Method: all pairs; what the table lacks must raise."""
+    """Goal: illegal transitions raise. Method: try every pair that is missing from the table."""
     leadership = reached(state)
     actions: dict[ElectionEvent, Callable[[], object]] = {
         ElectionEvent.CAMPAIGN: leadership.campaign,

@@ -44,8 +44,8 @@ def test_the_faults_reach_what_they_are_meant_to_reach() -> None:
 
 
 def test_silence_is_not_loss() -> None:
-    """Goal: only the configuration lowers what a tail's records need. Method: rivals that take each
-    silent server for one that lost its data leave records behind with too few copies."""
+    """Goal: only the configuration can lower the number of copies that a tail's records need.
+    Method: rivals that treat each silent server as lost leave records with too few copies."""
     with pytest.raises(AssertionError, match="L1: too few copies"):
         for seed in range(100):
             World(seed, counts_silence_as_loss=True).run(TURNS)

@@ -109,7 +109,7 @@ def test_repeated_command_is_applied_once() -> None:
 
 
 def test_request_older_than_memory_is_rejected() -> None:
-    """Goal: what cannot be told from a repeat is not applied. Method: overflow a memory of two."""
+    """Goal: reject a request that may be a forgotten repeat. Method: overflow a memory of two."""
     client = Client(MetadataLimits(outcomes_max=2))
     first = Put(client.request(), "k", value(1), ANY)
     client.apply(first)

@@ -1,4 +1,4 @@
-"""Who is a node, by the names in a certificate."""
+"""How the names in a certificate identify a peer as a node."""
 
 from __future__ import annotations
 

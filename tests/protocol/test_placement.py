@@ -328,7 +328,7 @@ FROZEN = LeadershipPolicy(freeze_reason="maintenance")
         (one_partition({1: FOLLOWER, 2: FOLLOWER}, ON_2), 2, "no leader"),
         (one_partition({1: FOLLOWER, 2: BEHIND}, ON_2), 1, "no leader"),
         (one_partition({1: LEADER, 2: FOLLOWER}, ON_A2), 2, "wanted on N2"),
-        # Frozen: never another node; told again after a restart.
+        # Frozen: the leader never moves, and is instructed again after a restart.
         (one_partition({1: LEADER, 2: FOLLOWER}, FROZEN), None, ""),
         (one_partition({1: FOLLOWER, 2: FOLLOWER}, FROZEN), 1, "frozen"),
         (one_partition({2: FOLLOWER}, FROZEN, alive=(2, 3)), None, ""),
@@ -353,7 +353,7 @@ FROZEN = LeadershipPolicy(freeze_reason="maintenance")
         (one_partition({1: LEADER, 2: FOLLOWER}, ON_2, full=(2,)), None, ""),
         (one_partition({1: FOLLOWER, 2: BEHIND}, full=(1,)), 2, "no leader"),
         (one_partition({1: FOLLOWER}, alive=(1, 3), full=(1,)), 1, "no leader"),
-        # Two that say they lead: the one of the latest epoch counts.
+        # If two nodes claim to lead, the one with the latest epoch counts.
         (
             one_partition({3: LEADER, 1: LEADER, 2: FOLLOWER}, ON_2, leader=3),
             2,
@@ -456,7 +456,7 @@ def moving(next_set: tuple[int, ...], statuses: dict[int, ProcessorReport]) -> C
     [
         (moving((2, 3), {1: LEADER, 3: BEHIND}), None),
         (moving((2, 3), {1: LEADER, 3: FOLLOWER}), "N3 has caught up"),
-        # What a dead node reported last does not count.
+        # The last report of a dead node does not count.
         (
             replace(moving((3,), {1: LEADER, 3: FOLLOWER}), alive=frozenset((life(1), life(2)))),
             None,

@@ -115,7 +115,7 @@ def test_write_quorum(text: str, replication: str, answered: str, expected: bool
     ],
 )
 def test_f_majority(text: str, replication: str, answered: str, expected: FMajority) -> None:
-    """Goal: what the answers of some say about all. Method: table."""
+    """Goal: decide whether the nodes that answered form an f-majority. Method: table."""
     found = checker(text, replication).f_majority(ids(answered))
     assert found is expected
     assert found.passed == (expected in (FMajority.SUCCESS, FMajority.SUCCESS_WITH_RISK))
@@ -154,12 +154,11 @@ def test_quorums_meet_where_it_can_be_trusted(zones: str, replication: str) -> N
 @pytest.mark.parametrize("replication", ["1", "2", "3", "{node: 2, zone: 2}"])
 @pytest.mark.parametrize("zones", ["a.1 a.1 a.2 a.2", "a.1 a.2 a.3 a.3"])
 def test_a_proof_meets_every_quorum_that_ever_was(zones: str, replication: str) -> None:
-    """
-    Goal: what was acknowledged before members were lost, disabled or removed is not forgotten.
+    """Goal: acknowledged records are still found after members are lost, disabled or removed.
 
-    Method: every assignment of states to four nodes. The write quorums are those of the days when
-    all were well; a set proves exactly if it meets each in a node whose word is good. Where a
-    removed node was is not known: then a proof may be missed, but none may be wrong.
+    Method: every assignment of states to four nodes. The write quorums date from when all nodes
+    were healthy. A set is a proof exactly if it meets each quorum in a trusted node. The location
+    of a removed node is unknown, so a proof may be missed, but none may be wrong.
     """
     whole = checker(" ".join(f"w@{zone}" for zone in zones.split()), replication)
     writes = [found for found in subsets(whole.members) if whole.write_quorum(found)]
@@ -190,7 +189,7 @@ def test_f_majority_is_as_small_as_it_can_be(size: int, copies: int) -> None:
 
 
 def test_members_by_use() -> None:
-    """Goal: who is written to and who is asked. Method: one node of each state, one unknown."""
+    """Goal: which nodes get writes, and which reads. Method: a node per state, one unknown."""
     nodes = cluster("w r p g l d x")
     quorum = NodesetChecker([*nodes.nodes, PlainNodeId(9)], nodes, ReplicationProperty.of_nodes(2))
     assert quorum.members == ids((1, 2, 3, 4, 5, 9))

@@ -110,7 +110,7 @@ def test_a_hole_stops_the_delivery() -> None:
 
 
 def test_an_answer_cut_by_its_size_lacks_nothing() -> None:
-    """Goal: the same source goes on. Method: the answer says that it stopped at 3."""
+    """Goal: the cursor keeps the same source. Method: the reply reports that it stopped at 3."""
     cursor = ReadCursor(Chain((FIRST, SECOND)), Lsn(1))
     cursor.received(asked_of(cursor), answer(run(1, 2), next_offset=3))
     assert cursor.next_step() == read(FIRST, 3, 11, True)

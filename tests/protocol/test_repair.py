@@ -88,8 +88,8 @@ def test_too_few_writable_nodes() -> None:
 
 
 def test_all_that_can_be_written_when_those_are_too_few() -> None:
-    """Goal: a proven tail takes what can be had. Method: three copies each, N3 has lost its data;
-    N2, which says nothing, is not spared."""
+    """Goal: the repair of a proven tail writes as many copies as possible. Method: three copies
+    each; N3 has lost its data; the silent N2 is still required."""
     quorum = copies(3, 3, lost=nodes(3))
     told: Told = {1: [(3, 8, EXISTS)]}
     scope = RepairScope(quorum, nodes(1, 2, 3), nodes(1, 2), is_proven=True)

@@ -145,7 +145,7 @@ def test_removal_falls_back_to_an_older_deployment() -> None:
 
 
 def test_revision_after_a_removal() -> None:
-    """Goal: what is registered after a removal is the latest."""
+    """Goal: a registration after a removal becomes the latest revision."""
     schema = registered(EMPTY, deployment(1)).schema
     schema = registered(schema, deployment(2)).schema
     left = remove(schema, "dp_11")

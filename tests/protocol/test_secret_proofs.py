@@ -1,4 +1,4 @@
-"""Two nodes, with and without a cluster secret: who talks to whom, and what strangers hear."""
+"""Two nodes, with and without a cluster secret: which pairs connect, and what strangers learn."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ SOME = ClusterSecret("another secret, as long", is_required=False)
 
 
 def heard(messages: list[object]) -> bool:
-    """Whether somebody who receives these learns about the cluster."""
+    """Whether these messages reveal anything about the cluster."""
     return any("our cluster" in str(m) or isinstance(m, Welcome) for m in messages)
 
 
 def meeting(
     one: ClusterSecret | None, other: ClusterSecret | None
 ) -> tuple[str | None, list[object], list[object]]:
-    """Why two nodes do not talk, or None, and what each of them said."""
+    """Run a handshake. Return the reason for its failure, or None, and each side's messages."""
     connecting, accepting = Connecting(one, Random(1), GREETING), Accepting(other, Random(2))
     said: list[object] = [connecting.first()]
     answers: list[object] = []
@@ -81,8 +81,8 @@ def meeting(
 def test_who_talks_to_whom(
     one: ClusterSecret | None, other: ClusterSecret | None, reason: str | None
 ) -> None:
-    """Goal: a secret can be given to one node after the other, and then keeps others out; who
-    requires it tells strangers nothing. How: each pair.
+    """Goal: a secret can be rolled out node by node, and then keeps other nodes out. A node that
+    requires it reveals nothing to strangers. How: each pair.
     """
     found, said, answers = meeting(one, other)
     assert found == reason
@@ -94,7 +94,7 @@ def test_who_talks_to_whom(
 
 
 def test_a_proof_is_good_for_one_connection() -> None:
-    """Goal: who listens cannot use what he heard. How: the same proof on a second connection."""
+    """Goal: an eavesdropper cannot replay a proof. How: the same proof on a second connection."""
     connecting = Connecting(REQUIRE, Random(1), GREETING)
     first, second = Accepting(REQUIRE, Random(2)), Accepting(REQUIRE, Random(3))
     asked = first.ask(connecting.first())

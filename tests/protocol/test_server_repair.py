@@ -115,7 +115,7 @@ CASES: list[tuple[str, dict[int, Checksums], WindowVerdict]] = [
 
 @pytest.mark.parametrize(("name", "told", "verdict"), CASES, ids=[case[0] for case in CASES])
 def test_windows(name: str, told: dict[int, Checksums], verdict: WindowVerdict) -> None:
-    """Goal: what is missing is copied from who has it, and nothing is decided that cannot be.
+    """Goal: a repair copies missing records from a node that has them, and never guesses.
 
     How: one letter per record of each node.
     """

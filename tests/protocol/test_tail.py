@@ -85,7 +85,7 @@ def test_a_server_under_repair_completes_a_write_quorum() -> None:
 
 LOST, TAKEN, SILENT = (2,), NeedsRepair(at(3), at(5), True), None
 
-# What N1, N2, ... say, those that have lost their data by configuration, and what follows.
+# The replies of N1, N2, ..., the nodes configured as having lost their data, and the decision.
 SHORT: list[tuple[str, int, list[LogletInfo | None], tuple[int, ...], TailDecision]] = [
     ("a silent one is not a lost one", 2, [info(5, 3, SEALED), SILENT], (), Undecided()),
     ("the other has all", 2, [info(5, 3, SEALED), SILENT], LOST, TAKEN),

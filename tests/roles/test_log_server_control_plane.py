@@ -1,4 +1,4 @@
-"""What operators are told of one loglet, from a real log server on a simulated disk."""
+"""The operator's view of one loglet, from a real log server on a simulated disk."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ class Asked:
 
 @dataclass
 class Aws:
-    """What is there, and what was asked for."""
+    """The state of the fake AWS, and the requests that it received."""
 
     has_role: bool = False
     """Whether the machine has credentials."""
@@ -68,7 +68,7 @@ class Aws:
 
 
 def refusal(status: int, code: str, headers: dict[str, str] | None = None) -> web.Response:
-    """An error as S3 says it."""
+    """An error response in the format of S3."""
     text = f"<Error><Code>{code}</Code><Message>said the service</Message></Error>"
     return web.Response(status=status, text=text, content_type="text/xml", headers=headers)
 

@@ -39,7 +39,7 @@ DENIED = """<ErrorResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><Er
 
 @dataclass(frozen=True)
 class ApiError:
-    """What the API answers instead of calling the function."""
+    """An error that the API returns instead of calling the function."""
 
     status: int
     code: str
@@ -66,7 +66,7 @@ class Asked:
 
 @dataclass
 class FunctionApi:
-    """Functions by ARN, what was asked for, and errors that come first."""
+    """Functions by ARN, the received requests, and errors to return first."""
 
     functions: dict[str, Function] = field(default_factory=dict[str, Function])
     asked: list[Asked] = field(default_factory=list[Asked])
@@ -140,7 +140,7 @@ async def function_api() -> AsyncGenerator[FunctionApi]:
 def answer(
     body: bytes, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> dict[str, Any]:
-    """What an SDK answers."""
+    """A function's response, in the form that an SDK returns."""
     return {
         "statusCode": status,
         "headers": dict(headers or {}),

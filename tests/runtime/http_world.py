@@ -79,7 +79,7 @@ def request(path: str = "/", body: bytes = b"", fields: str = "", method: str = 
 
 
 async def ask(server: HttpServer, *pieces: bytes, half_close: bool = False) -> bytes:
-    """Everything that a connection says until its end."""
+    """Send the pieces and return all bytes received until the connection ends."""
     reader, writer = await asyncio.open_connection(server.bound.host, server.bound.port)
     try:
         async with asyncio.timeout(10):

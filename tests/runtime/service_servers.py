@@ -49,7 +49,7 @@ def limited(
 
 
 class Call:
-    """What a service sees; the connection fills it and empties it."""
+    """One exchange as the service sees it. The connection fills and drains it."""
 
     def __init__(self, head: RequestHead, flush: Callable[[Call], None]) -> None:
         self.head = head
@@ -202,7 +202,7 @@ class Http2Server(asyncio.Protocol):
             self.goaway(number)
 
     def goaway(self, last_stream_id: int, code: int = 0) -> None:
-        """Say that this connection ends, as servers do that go on with what they have begun."""
+        """Send GOAWAY like a server that still finishes the streams it has started."""
         self.last_stream_id = last_stream_id
         if self.plan.forgets:
             self.library.close_connection()
@@ -227,7 +227,7 @@ class Http2Server(asyncio.Protocol):
         self.flush(call)
 
     def flush(self, call: Call) -> None:
-        """As much of the response as flow control lets out, and credit for what was taken."""
+        """Send as much of the response as flow control allows, and credit for consumed bytes."""
         if not self.is_open or call.number not in self.calls:
             return
         if call.taken_bytes:

@@ -49,7 +49,7 @@ async def bucket(
     ],
 )
 def test_regions(variables: dict[str, str], profile: dict[str, str], region: str | None) -> None:
-    """Goal: the order of other AWS SDKs; what is empty is not set. How: a table."""
+    """Goal: the precedence of other AWS SDKs; an empty value counts as unset. How: a table."""
     assert region_of(variables, profile) == region
 
 

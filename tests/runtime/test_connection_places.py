@@ -20,8 +20,8 @@ from restate_node.runtime.connection_places import ConnectionPlaces
     ],
 )
 def test_who_gives_the_place(busy: str, answered: str, gone: str, closed: str | None) -> None:
-    """Goal: the one that is idle longest, never one with a request. Method: a, b, c have the three
-    places; some make requests, get responses, or leave; then d comes.
+    """Goal: the longest idle connection is evicted, never one with a request. Method: a, b, c hold
+    the three slots; some make requests, get responses, or leave; then d connects.
     """
     places = ConnectionPlaces[str](3)
     assert [places.take(connection) for connection in "abc"] == [None] * 3

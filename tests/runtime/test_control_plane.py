@@ -136,7 +136,7 @@ async def node(tmp_path: Path, handlers: Handlers) -> AsyncIterator[Node]:
 
 
 class RawAnswer:
-    """What came back for a request made by hand."""
+    """The response to a hand-made request."""
 
     def __init__(self) -> None:
         self.headers: dict[bytes, bytes] = {}
@@ -332,7 +332,7 @@ async def exchange(
     writer: asyncio.StreamWriter,
     answers: dict[int, RawAnswer],
 ) -> None:
-    """Send what is queued, then take in what comes."""
+    """Send the queued bytes, then read once and handle the events."""
     writer.write(connection.data_to_send())
     data = await asyncio.wait_for(reader.read(65_536), 5)
     assert data, "the server closed the connection"

@@ -55,8 +55,8 @@ def test_only_a_busy_node_slows_transfers(computing: float, syncs_per_s: int, re
 
 
 def test_a_loop_that_changes() -> None:
-    """Goal: what counts is the load of now. How: a loop that was idle for long, then busy, then
-    idle again.
+    """Goal: only the current load counts. How: a loop that was idle for long, then busy, then idle
+    again.
     """
     machine = Machine()
     machine.pass_by(3600.0)

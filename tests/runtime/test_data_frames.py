@@ -1,4 +1,4 @@
-"""Joining DATA frames never changes what a client has said."""
+"""Joining DATA frames never changes the content that a client sent."""
 
 from __future__ import annotations
 

@@ -108,7 +108,7 @@ async def test_many_frames_of_one_read_come_in_one_call() -> None:
 
 
 async def test_half_a_preface_is_no_connection() -> None:
-    """Goal: who does not go on is closed. Method: the magic alone, and a short limit."""
+    """Goal: the server closes a stalled connection. Method: the magic alone, and a short limit."""
     plane = DataPlane(DataPlaneOptions(connect_timeout_ms=20))
     async with raw_client(plane) as (reader, writer):
         writer.write(b"RSTN")

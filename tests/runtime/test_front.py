@@ -64,7 +64,7 @@ async def connect(front: Front) -> tuple[asyncio.StreamReader, asyncio.StreamWri
 
 
 async def read_all(reader: asyncio.StreamReader) -> bytes:
-    """Until the end; a reset is an end too."""
+    """Read until the peer closes or resets the connection."""
     with suppress(ConnectionResetError):
         return await asyncio.wait_for(reader.read(), 5)
     return b""
@@ -155,7 +155,7 @@ def test_those_who_come_at_once_are_let_in_at_once(runner: asyncio.Runner) -> No
 
 
 def test_out_of_descriptors(runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: who cannot be let in waits, and the loop rests. Method: a limit of open files."""
+    """Goal: excess clients wait, and the loop does not spin. Method: a limit of open files."""
 
     async def scenario() -> None:
         monkeypatch.setattr(listener, "PAUSE_S", 0.01)

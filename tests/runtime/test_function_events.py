@@ -1,4 +1,4 @@
-"""Events and answers of functions: what SDKs read, what they answer, what is no answer."""
+"""The events that SDKs in functions read, their responses, and malformed responses."""
 
 from __future__ import annotations
 
@@ -86,6 +86,6 @@ def test_answers(told: Any, expected: FunctionAnswer) -> None:
     ],
 )
 def test_no_answers(data: bytes) -> None:
-    """Goal: code of others cannot break a node. How: what is no response, or half of one."""
+    """Goal: foreign code cannot break a node. How: malformed and partial responses."""
     with pytest.raises(BadAnswer, match="not that of a Restate SDK"):
         decode_answer(data)

@@ -27,7 +27,7 @@ def test_every_proper_beginning_of_a_field_is_cut_short() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_decoder_survives_whole_blocks(seed: int) -> None:
-    """Goal: what is let through ends in fields or in a declared error. How: random blocks."""
+    """Goal: an accepted block decodes to fields or raises a declared error. How: random blocks."""
     rng = random.Random(seed)
     for _ in range(5_000):
         block = bytes(rng.choice(TELLING) for _ in range(rng.randint(1, 10)))

@@ -1,5 +1,5 @@
-"""HTTP/2 from the client's side: what a real server says is understood in any pieces, and what no
-server may say ends the connection."""
+"""The HTTP/2 client parses a real server's bytes however they are split, and ends the connection on
+a protocol violation."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ HEAD_200 = b"\x88"
 
 
 def opened() -> Http2Client:
-    """With one exchange, of stream 1."""
+    """A client with one open exchange, on stream 1."""
     client = Http2Client(STREAM_WINDOW, HEAD_BYTES)
     client.initiate()
     client.receive(SETTINGS)
@@ -222,7 +222,7 @@ def test_violations_are_named_to_the_peer(wire: bytes, code: ErrorCode) -> None:
 
 
 def test_a_peer_has_to_begin_with_settings() -> None:
-    """Goal: what merely looks like frames is refused. Method: a ping first."""
+    """Goal: the client refuses a peer that does not begin with SETTINGS. Method: a ping first."""
     client = Http2Client(STREAM_WINDOW, HEAD_BYTES)
     client.initiate()
     with pytest.raises(Http2Violation):

@@ -171,8 +171,8 @@ async def test_bodies_end_where_clients_expect_it(sent: bytes, answer: bytes) ->
 
 
 async def test_a_client_may_close_its_side_first() -> None:
-    """Goal: a client that says that no more will come gets its answers; one that leaves in the
-    middle of a body is noticed.
+    """Goal: a client that half-closes its connection still gets its responses. The server notices a
+    client that leaves in the middle of a body.
     """
     recorder = Recorder()
     async with serving(recorder) as server:
@@ -254,7 +254,7 @@ async def test_connections_beyond_the_limit_serve_one_request() -> None:
 async def test_requests_in_flight_are_answered_when_it_stops(
     client: Callable[[HttpServer, str], Awaitable[Any]],
 ) -> None:
-    """Goal: an orderly stop asks the application to answer who waits, and frees the port."""
+    """Goal: an orderly stop asks the application to answer waiting clients, and frees the port."""
     recorder = Recorder()
     server = HttpServer("test", recorder, error_answer, HERE, on_drained=recorder.let_go.set)
     task = asyncio.ensure_future(server.run())
@@ -297,8 +297,8 @@ async def test_port_in_use_is_one_line() -> None:
 
 
 async def test_clients_of_http2_are_pinged() -> None:
-    """Goal: a client that vanished without a word does not hold its call. Method: one that answers
-    pings stays, one that reads and says nothing is cut.
+    """Goal: a client that vanished silently does not hold its call. Method: a client that answers
+    pings stays connected; one that only reads is disconnected.
     """
     recorder = Recorder()
     options = HttpServerOptions(ping_interval_ms=20, ping_timeout_ms=100)

@@ -23,14 +23,14 @@ QUICK = LoopWatchdogOptions(tick_ms=5, late_ms_max=20, hang_ms=20)
 
 
 def hold_by_work(seconds: float) -> None:
-    """Stands for a computation that should not be there."""
+    """Simulate a computation that should not run on the loop."""
     end = time.thread_time() + seconds
     while time.thread_time() < end:
         pass
 
 
 def hold_by_waiting(seconds: float) -> None:
-    """Stands for a machine that runs other programs."""
+    """Simulate a machine that is busy with other programs."""
     threading.Event().wait(seconds)
 
 

@@ -1,4 +1,4 @@
-"""The budget for large payloads: it holds, somebody always gets on, and nothing is lost."""
+"""The budget for large payloads: the limit holds, some task always proceeds, and nothing leaks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a directory must be made to do: processes that race, crash, and links that lead away."""
+"""The object store in a directory: racing processes, crashes, and links that lead outside."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ async def test_reserved_keys(tmp_path: Path, key: str) -> None:
 
 
 async def test_a_directory_that_is_not_there(tmp_path: Path) -> None:
-    """Goal: what is not mounted is not taken for empty. How: every method, no directory."""
+    """Goal: an unmounted directory does not count as empty. How: every method, no directory."""
     objects = FileObjects(tmp_path / "none")
     with pytest.raises(ObjectStoreDenied, match="create or mount it"):
         await objects.get("k")

@@ -135,7 +135,7 @@ class Proxy:
 
 
 def slow_down(reply: bytes) -> bytes:
-    """What a throttled client gets."""
+    """Replace the reply with the throttling error of S3."""
     body = b"<Error><Code>SlowDown</Code><Message>later</Message></Error>"
     return (
         b"HTTP/1.1 503 Slow Down\r\nContent-Type: application/xml\r\n"
@@ -144,7 +144,7 @@ def slow_down(reply: bytes) -> bytes:
 
 
 def honest(reply: bytes) -> bytes:
-    """As it came."""
+    """Forward the reply unchanged."""
     return reply
 
 
@@ -154,7 +154,7 @@ def hang_up(reply: bytes) -> None:
 
 
 def cut(reply: bytes) -> bytes:
-    """Less than was announced."""
+    """Truncate the reply to half its length."""
     return reply[: len(reply) // 2]
 
 
@@ -195,7 +195,7 @@ async def stored_digest(objects: S3Objects, key: str) -> bytes:
 
 @pytest.mark.slow
 async def test_a_bad_proxy() -> None:
-    """Goal: what passes is retried and whole, what stays is said. How: spoil answers in turn."""
+    """Goal: transient faults are retried, persistent ones reported. How: spoil replies in turn."""
     async with behind_proxy() as (objects, proxy, _):
         proxy.spoil(slow_down, hang_up, slow_down)
         await objects.put("k", b"v", Unconditional())
@@ -238,7 +238,7 @@ async def test_a_silent_service(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 async def test_wrong_options() -> None:
-    """Goal: one line says what to change, at once. How: a bucket and an endpoint that are not."""
+    """Goal: one line says what to change, at once. How: a bad bucket and a bad endpoint."""
     async with behind_proxy() as (objects, proxy, options):
         await objects.put("k", b"v", Unconditional())
         nowhere = S3Objects("nowhere", options, random.Random(1))

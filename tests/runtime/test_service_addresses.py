@@ -1,4 +1,4 @@
-"""What a service's URI says, and which addresses a node does not connect to."""
+"""Parsing a service's URI, and the addresses that a node does not connect to."""
 
 from __future__ import annotations
 

@@ -125,7 +125,7 @@ async def test_answers(answer: bytes, status: int, body: bytes) -> None:
 )
 @limited
 async def test_broken_answers(answer: bytes, then: str, cause: FailureCause) -> None:
-    """Goal: half an answer is none, and one line says why. Method: canned nonsense."""
+    """Goal: a partial response fails with a one-line reason. Method: canned nonsense."""
     with pytest.raises(ExchangeBroken) as caught:
         await answered(answer, then)
     assert caught.value.cause is cause
@@ -179,7 +179,7 @@ async def test_idle_connections_are_closed() -> None:
 @pytest.mark.parametrize("value", ["a\r\nx-admin: yes", "a\nb", "a\0b"])
 @limited
 async def test_no_header_smuggles_another(value: str) -> None:
-    """Goal: what a user's header says stays one header. Method: line breaks in a value."""
+    """Goal: a user's header cannot inject another. Method: line breaks in a value."""
     client = RealServiceTransport()
     async with http1_server(Services().serve) as (uri, server):
         with pytest.raises(ServiceUnreachable, match="line break"):

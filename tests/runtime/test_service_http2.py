@@ -154,9 +154,9 @@ async def test_goaway_of_a_server_that_forgets() -> None:
 
 @limited
 async def test_streams_above_goaway_are_repeated() -> None:
-    """Goal: what the server did not begin is done elsewhere, unseen. Method: GOAWAY that names the
-    first of three streams; all get their whole answer, two of them on a second connection.
-    """
+    """Goal: streams that the server did not start are retried transparently. Method: GOAWAY that
+    names the first of three streams; all get their whole answer, two of them on a second
+    connection."""
     services = Services()
     plan = ServerPlan(services.serve)
     async with http2_server(plan) as uri, transport() as client:
@@ -299,8 +299,8 @@ async def test_garbage_in_an_exchange() -> None:
 
 @limited
 async def test_silent_peers() -> None:
-    """Goal: no wait without a limit. Method: one that accepts and says nothing; one that says
-    nothing after its settings, and is pinged.
+    """Goal: every wait has a timeout. Method: one peer accepts and stays silent. Another is silent
+    after its settings, and is pinged.
     """
     options = ServiceTransportOptions(
         connect_timeout_ms=100, keep_alive_interval_ms=50, keep_alive_timeout_ms=50
@@ -347,7 +347,7 @@ async def _cut(call: ServiceCall, plan: ServerPlan) -> None:
 
 @limited
 async def test_connection_lost_in_a_body() -> None:
-    """Goal: half an answer is none. Method: the server aborts its socket after some bytes."""
+    """Goal: a partial response fails. Method: the server aborts its socket after some bytes."""
     plan = ServerPlan(lambda call: _cut(call, plan))
     async with http2_server(plan) as uri, transport() as client:
         exchange = await client.open(EndpointAddress(uri), POST)

@@ -58,7 +58,7 @@ def pem(key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
     ],
 )
 def test_base58(data: bytes, text: str) -> None:
-    """Goal: the alphabet and the leading zeros of everybody else. Method: published examples."""
+    """Goal: the standard alphabet and handling of leading zeros. Method: published examples."""
     assert base58(data) == text
 
 

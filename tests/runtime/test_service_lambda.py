@@ -68,7 +68,7 @@ async def greeted(_: dict[str, Any]) -> Any:
 
 
 class Caller:
-    """One who calls functions, and what AWS saw."""
+    """A client that calls functions, and the requests that AWS received."""
 
     def __init__(self, api: FunctionApi, transport: LambdaTransport) -> None:
         self.api = api
@@ -221,9 +221,9 @@ async def test_answers_that_are_none() -> None:
 
 @limited
 async def test_large_requests() -> None:
-    """Goal: what AWS does not take is not sent, what is packed fits. Method: 5 MiB that are packed
-    or not, a little that is never packed, and more than is kept.
-    """
+    """Goal: a request over the limit of AWS is not sent, unless compression makes it fit. Method: 5
+    MiB with and without zstd, a small body that is never compressed, and one over
+    BODY_BYTES_MAX."""
     async with calling() as caller:
         error = await caller.fails(bytes(5 * MIB))
         assert error.cause is FailureCause.TOO_LARGE and "6291456" in str(error)
@@ -292,7 +292,7 @@ async def test_credentials_that_come_later(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_large_answer_is_cut_off() -> None:
-    """Goal: what AWS promises is checked. Method: a stream without end."""
+    """Goal: the node enforces the response size limit itself. Method: an endless stream."""
 
     class Endless:
         async def read(self, count: int) -> bytes:

@@ -1,4 +1,4 @@
-"""What stands around exchanges: addresses and their guard, TLS, identity; and the real server that
+"""The service transport: addresses and their guard, TLS, request identity, and the real server that
 Python SDKs run on.
 """
 
@@ -112,8 +112,8 @@ def through(proxy: str) -> RealServiceTransport:
 
 
 def test_guard_may_be_switched_off() -> None:
-    """Goal: who has services at link-local addresses can reach them, others reach what is left.
-    Method: a name with two addresses, with and without the option.
+    """Goal: link-local addresses are filtered out unless the option allows them. Method: a name
+    with two addresses, with and without the option.
     """
     link_local, private = (2, "169.254.1.1"), (2, "10.0.0.1")
     guarded, open_to_all = (

@@ -1,4 +1,4 @@
-"""The simulated disk: what is synced survives, what is not may go, and faults are told apart."""
+"""The simulated disk: synced writes survive, others may be lost, and faults are distinguishable."""
 
 from __future__ import annotations
 

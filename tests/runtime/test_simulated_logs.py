@@ -12,7 +12,7 @@ logger = structlog.get_logger("a node")
 
 
 def test_lines_are_told_with_their_life_and_level(capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: an ERROR is noticed, and by whom it was said. Method: log inside and outside a life."""
+    """Goal: each line carries its level and its process. Method: log inside and outside one."""
     told: list[tuple[str, str, str]] = []
     logs = NodeLogs()
     with logs.captured():

@@ -292,7 +292,7 @@ async def tick(loop: SimLoop, ticks: list[float], ended: list[str]) -> None:
 
 
 def test_paused_process_stands_still() -> None:
-    """Goal: nothing of a paused process runs; afterwards it goes on, late. Neighbours go on."""
+    """Goal: a paused process runs nothing and resumes late. Other processes keep running."""
 
     async def main(loop: SimLoop) -> tuple[list[float], list[float]]:
         mine: list[float] = []
@@ -315,8 +315,8 @@ def test_paused_process_stands_still() -> None:
 def test_slow_process_is_late_for_its_timers() -> None:
     """Goal: work takes time, for the process that does it and no other.
 
-    Method: each callback of one process takes 0.3 s. What is ready together takes as long as all
-    of it; what becomes ready meanwhile waits, and dies with its process.
+    Method: each callback of one process takes 0.3 s. The times of callbacks that are ready together
+    add up. Callbacks that become ready meanwhile wait, and die with their process.
     """
 
     async def main(loop: SimLoop) -> list[tuple[str, float]]:
@@ -360,7 +360,7 @@ def test_killed_process_runs_no_finally() -> None:
 
 
 def test_killed_while_paused() -> None:
-    """Goal: what a pause held back dies with its process."""
+    """Goal: killing a paused process discards its pending work."""
 
     async def main(loop: SimLoop) -> list[float]:
         ticks: list[float] = []

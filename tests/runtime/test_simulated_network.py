@@ -68,7 +68,7 @@ class World:
         return log
 
     async def connect(self, lane: Swimlane = Swimlane.GENERAL) -> tuple[FrameConnection, Log]:
-        """From node-1 to node-2, as part of node-1."""
+        """Connect to node-2 from a task of node-1."""
         log = Log(self.loop)
         coroutine = self.transport_one.connect(address_of("node-2"), lane, log)
         log.connection = await self.loop.spawn(self.one, coroutine)
@@ -412,7 +412,7 @@ def test_one_swimlane_cut() -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_reset_loses_a_suffix(seed: int) -> None:
-    """Goal: a reset tells both sides once; what arrives is a prefix."""
+    """Goal: each side sees a reset once, and the received frames are a prefix of those sent."""
 
     async def main(world: World) -> None:
         connection, log = await world.connect()

@@ -58,7 +58,7 @@ class World:
             raise
 
     async def try_once(self) -> str:
-        """What one exchange of the node comes to."""
+        """Make one exchange. Return the response body, or the type and cause of the error."""
         try:
             found = await fetch(self.transport, ADDRESS, POST, b"hello", body_bytes_max=99)
         except ServiceError as error:
@@ -100,7 +100,7 @@ def test_same_seed_same_exchanges() -> None:
 def test_refusals_mean_that_nothing_ran(
     options: SimServiceOptions, outcome: str, ends: list[str]
 ) -> None:
-    """Goal: safe to repeat is the truth. Method: what the service saw, for each refusal."""
+    """Goal: a refusal is really safe to retry. Method: check what the service saw for each one."""
 
     async def main(world: World) -> None:
         assert await world.try_once() == outcome

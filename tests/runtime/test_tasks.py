@@ -129,7 +129,7 @@ def test_a_stubborn_task_is_abandoned_and_the_rest_still_stops() -> None:
 
 
 def test_a_stage_that_stops_takes_no_new_tasks() -> None:
-    """Goal: who spawns into a stage that is over gets a cancelled task; later stages still work."""
+    """Goal: spawning into a stopped stage gives a cancelled task. Later stages still work."""
 
     async def main(loop: SimLoop) -> None:
         center = TaskCenter()

@@ -15,7 +15,7 @@ from restate_node.runtime.terminal import print_any_text, visible
 
 
 def output_in(encoding: str, monkeypatch: pytest.MonkeyPatch) -> io.BytesIO:
-    """What arrives on a standard output of this encoding."""
+    """Replace standard output with a stream of this encoding, and return its buffer."""
     arrived = io.BytesIO()
     stream = io.TextIOWrapper(arrived, encoding=encoding, write_through=True)
     monkeypatch.setattr(sys, "stdout", stream)

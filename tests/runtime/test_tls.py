@@ -58,7 +58,7 @@ async def serving(tls: TlsPort, plane: DataPlane | None = None) -> AsyncIterator
 
 
 async def said(address: str, context: ssl.SSLContext | None) -> bytes:
-    """What comes back for a word."""
+    """Send "hello" and return the reply."""
     host, port = address.split(":")
     reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
     try:
@@ -93,7 +93,7 @@ def test_a_port_takes_tls_and_perhaps_plaintext(
 
 
 def test_a_port_that_closes_leaves_nobody_waiting(runner: asyncio.Runner, tmp_path: Path) -> None:
-    """Goal: a stop is not delayed by who says nothing. How: a silent client on a port with TLS."""
+    """Goal: a silent client does not delay a stop. How: connect one to a port with TLS."""
     certificates = Certificates(options(Authority(tmp_path)))
     port = TlsPort(lambda: certificates.newest.for_clients, is_required=False)
 

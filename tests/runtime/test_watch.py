@@ -56,7 +56,7 @@ def test_equal_values_wake_nobody_and_touch_does() -> None:
 
 
 def test_a_change_before_the_wait_returns_at_once() -> None:
-    """Goal: who passes an older revision does not wait."""
+    """Goal: a wait with an older revision returns at once."""
 
     async def main(loop: SimLoop) -> None:
         watch = Watch(0)
@@ -108,8 +108,8 @@ def test_cancelled_waits_leave_nothing_behind() -> None:
 
 
 def test_first_change_of_several() -> None:
-    """Goal: who waits for several watches hears of each, and leaves no trace in the others.
-    Method: change them in turn, once before waiting and once while somebody waits; give up once."""
+    """Goal: a task that waits for several watches wakes for each, and leaves no waiter in the
+    others. Method: change them in turn, once before and once during the wait; abandon one wait."""
 
     async def main(loop: SimLoop) -> None:
         one, other = Watch(0), Watch(0)

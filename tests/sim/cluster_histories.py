@@ -114,7 +114,7 @@ def looks(applied: int, *, leads: bool, node: str = "n1#1") -> list[Event]:
 
 
 def behind(*later: Event) -> list[Event]:
-    """Two replicas, of which one lacks what was acknowledged; and who is seen afterwards."""
+    """A history of two replicas, one of which lacks an acknowledged patch, followed by `later`."""
     both = [*looks(8, leads=True), *looks(7, leads=False, node="n3#1")]
     acknowledged = PatchAcknowledged(11.0, "n2#1", 0, 8)
     return [acknowledged, *sorted(both, key=lambda event: event.at), WELL, *later]

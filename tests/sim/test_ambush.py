@@ -28,7 +28,7 @@ class Hosts:
 
 
 class AlwaysLow(Random):
-    """Every chance comes true."""
+    """A random source with which every possible event happens."""
 
     def random(self) -> float:
         return 0.0
@@ -67,8 +67,8 @@ def test_claim_is_struck_while_armed_a_few_times_and_let_go() -> None:
 
 
 def test_who_makes_a_snapshot_known_is_struck_too() -> None:
-    """Goal: publishers are frozen before their put arrives, whatever claims were struck. Method:
-    puts of several objects, with dice that always hit.
+    """Goal: publishers are frozen before their put arrives, regardless of earlier ambushes on
+    claims. Method: put several objects, with a random source that always triggers the ambush.
     """
 
     async def main(loop: SimLoop) -> None:

@@ -84,7 +84,7 @@ CASES = {
 
 @pytest.mark.parametrize("case", CASES)
 def test_one_cluster_comes_of_it(case: str) -> None:
-    """Goal: what users do works. How: cases of which each once made no cluster, or several."""
+    """Goal: typical setups form one cluster. How: cases that once formed none, or several."""
     assert form(CASES[case], 1) == []
 
 

@@ -40,7 +40,7 @@ SCENARIO = Scenario(snapshots=SnapshotPolicy(every_records=3), has_operator=True
 
 
 class Office:
-    """A cluster that is up, and who works on it."""
+    """A running cluster and its operator."""
 
     def __init__(self, loop: SimLoop) -> None:
         self.findings: list[str] = []
@@ -132,9 +132,9 @@ def test_members_are_not_removed() -> None:
 
 
 def test_order_is_restored_after_everything() -> None:
-    """Goal: what is owed after the healing is owed to a cluster as it was. Method: each command a
-    few times, then order; configuration and states are those of the start, and status says so.
-    """
+    """Goal: the operator restores the cluster, as the checks after healing require. Method: run
+    each command a few times, then restore. Configuration and states are as at the start, and the
+    status is healthy."""
 
     async def story(office: Office) -> None:
         before = await read_configuration(office.console)
@@ -148,7 +148,7 @@ def test_order_is_restored_after_everything() -> None:
             assert node.worker_state is WorkerState.ACTIVE
         await asyncio.sleep(15.0)
         await survey(office.console)
-        for _ in range(2):  # one look alone says nothing
+        for _ in range(2):  # a single sample proves nothing
             await say_status(office.console)
 
     office = tell(story)

@@ -1,4 +1,4 @@
-"""What runs are about: the seed decides, and what it decides can be carried out."""
+"""Scenarios: the seed determines each one, and each can be carried out."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_object_troubles_need_a_repository_and_do_not_overlap() -> None:
 
 
 def test_disks_fill_up_in_some_schedule_and_nothing_breaks_in_a_quiet_one() -> None:
-    """Goal: the kinds are reached, and a budget of none is none. Method: look for them."""
+    """Goal: some schedule fills a disk, and a quiet one has no faults. Method: search the plans."""
     assert any(isinstance(fault, FullDisk) for plan in schedules(Scenario()) for fault in plan)
     scenario = Scenario(snapshots=SnapshotPolicy(), losses=Losses.STORE)
     assert plan_all(Streams(1), HOSTS, QUIET, scenario) == ()
@@ -91,8 +91,8 @@ def test_one_kind_of_fault_does_not_move_the_others() -> None:
 
 
 def test_some_hosts_are_cut_off_for_longer_than_news_take() -> None:
-    """Goal: a status that ignores silence can be caught, within the budget. Method: look for long
-    cuts, for who else is away, and at runs in which a store is lost.
+    """Goal: a status that ignores silence can be caught, within the budget. Method: search for long
+    cuts, check which other hosts are down, and inspect runs in which a store is lost.
     """
     shortest, longest = LONG_CUT_SECONDS
     found = 0

@@ -72,9 +72,8 @@ def test_large_values_survive_troubles(is_lazy: bool) -> None:
 
 
 def test_operators_may_do_anything_to_invocations() -> None:
-    """Goal: who is cancelled, killed, paused, resumed or purged stays so, and all others end; what
-    has ended is made again.
-    Method: operators at every turn of every client.
+    """Goal: cancel, kill, pause, resume and purge have lasting effect, and all other invocations
+    end. Ended invocations are restarted. Method: operators act at every turn of every client.
     """
     load = Load(ALL, pause_seconds=0.1, meddling_probability=0.7, outages_max=1)
     report = run_seed(RunOptions(1, budget=SHORT, world=world(load)))

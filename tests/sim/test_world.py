@@ -1,4 +1,4 @@
-"""The world by itself: it restarts what ends, tells what it must, and excuses what a fault did."""
+"""The world alone: it restarts ended processes, reports problems, and excuses effects of faults."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_broken_disk_excuses_its_node() -> None:
 
 
 def test_simulated_nodes_have_valid_options() -> None:
-    """Goal: what is simulated could be deployed. Method: the rules of all configurations."""
+    """Goal: simulated nodes could be deployed. Method: validate their options like any others."""
     assert validate(node_options("n1", WorldOptions())) == []
 
 

@@ -19,7 +19,7 @@ DAYS_30 = timedelta(days=30)
 
 @dataclass
 class Seen:
-    """What the code of handlers did, as a system outside of the cluster would have seen it."""
+    """The side effects of handlers, as a system outside the cluster would see them."""
 
     events: list[str] = field(default_factory=list[str])
 

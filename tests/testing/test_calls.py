@@ -77,7 +77,7 @@ async def test_a_workflow(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app(greeter()))
 async def test_following_an_invocation(restate: Cluster) -> None:
-    """Goal: what became of a call. How: status and journal while it sleeps, then cancelled."""
+    """Goal: a test can follow a call. How: read status and journal while it sleeps, then cancel."""
     sent = await restate.send("Greeter/greet_in_a_month", "Ada", idempotency_key="once")
     again = await restate.send("Greeter/greet_in_a_month", "Ada", idempotency_key="once")
     assert sent.id == again.id

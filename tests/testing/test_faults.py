@@ -42,7 +42,7 @@ async def test_any_one_node_may_be_killed_at_once(restate: Cluster, victim: str)
 
 @pytest.mark.restate
 async def test_the_only_node_is_killed(restate: Cluster) -> None:
-    """Goal: what was acknowledged is on the disk. How: kill it, start it, ask again."""
+    """Goal: acknowledged calls are on disk. How: kill the node, start it, ask again."""
     seen = Seen()
     await restate.register(app(counter(seen)))
     await restate.call("Counter/ann/add", 5)
@@ -90,8 +90,8 @@ async def test_the_network_is_cut(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(3))
 async def test_time_stands_still_while_the_network_is_cut(restate: Cluster) -> None:
-    """Goal: what a cut holds up is not overtaken by what is due in an hour. How: each node in turn
-    is cut off for a moment, shorter than the others need to miss it, when calls are due.
+    """Goal: a timer due in an hour does not overtake calls that a network cut delays. How: when
+    calls are due, cut off each node in turn, too briefly for the others to notice.
     """
     order: list[str] = []
     begin = restate.time.now() + timedelta(hours=1)
@@ -119,8 +119,8 @@ async def test_time_stands_still_while_the_network_is_cut(restate: Cluster) -> N
 
 @pytest.mark.restate(app=app(greeter()), nodes=3, seeds=range(4))
 async def test_calls_that_lose_their_leader_are_not_overtaken(restate: Cluster) -> None:
-    """Goal: who waits for a new leader hears of it before time leaps. How: the node that is asked
-    dies when calls are due, and the test sleeps for an hour.
+    """Goal: waiting calls reach the new leader before virtual time jumps. How: the node that is
+    asked dies when calls are due, and the test sleeps for an hour.
     """
     begin = restate.time.now() + timedelta(hours=1)
     order: list[str] = []
@@ -141,7 +141,7 @@ async def test_calls_that_lose_their_leader_are_not_overtaken(restate: Cluster) 
 
 
 async def test_a_slow_service(restate: Cluster) -> None:
-    """Goal: slowness can be ordered. How: ten minutes before each request, told by the clock."""
+    """Goal: a test can slow a service down. How: delay each request ten minutes, read the clock."""
     service = await restate.register(app(greeter()))
     service.delay_s = 600
     before = restate.time.now()

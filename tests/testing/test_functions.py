@@ -92,7 +92,7 @@ async def test_a_function(restate: Cluster) -> None:
 
 @pytest.mark.restate(time="real")
 async def test_no_function(restate: Cluster) -> None:
-    """Goal: who registers learns why it does not work. How: one that AWS does not know."""
+    """Goal: a failed registration reports its cause. How: a function that AWS does not know."""
     async with function_api():
         status, told = await rest(f"{restate.admin_url}/deployments", {"arn": ARN})
         assert (status, told["restate_code"]) == (500, "META0003")

@@ -16,7 +16,7 @@ MONTH_MS = 30 * 24 * 3600 * 1000
 
 
 def sleep(distance_ms: int) -> bytes:
-    """What an SDK sends for a moment that far from the machine's now."""
+    """An SDK's sleep frame that wakes `distance_ms` after the machine's current time."""
     moment = time.time_ns() // 1_000_000 + distance_ms
     message = pb.SleepCommandMessage(wake_up_time=moment, result_completion_id=1, name="x")
     return encode_frame(MessageType.SLEEP_COMMAND, message.SerializeToString(), 0x8000)

@@ -17,7 +17,7 @@ ALONE = ("-p", "no:hypothesispytest", "-p", "no:asyncio", "-p", "no:cacheprovide
 
 
 def run(directory: Path, *arguments: str) -> str:
-    """Python in that directory; what it printed. It must succeed."""
+    """Run Python in that directory and return its output. It must succeed."""
     done = subprocess.run(
         [sys.executable, *arguments],
         cwd=directory,

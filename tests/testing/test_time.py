@@ -50,7 +50,7 @@ async def test_advance_does_what_is_due(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app(greeter()))
 async def test_idle_ends_before_time_leaps(restate: Cluster) -> None:
-    """Goal: a test can look at what is, before it is next month. How: a call that is due then."""
+    """Goal: a test can inspect the present before time jumps. How: a call due next month."""
     sent = await restate.send("Greeter/greet", "Ada", delay=DAYS_30)
     before = restate.time.now()
     await restate.time.idle()
@@ -60,9 +60,9 @@ async def test_idle_ends_before_time_leaps(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app(greeter()), seeds=range(6))
 async def test_timers_of_the_test_come_in_order(restate: Cluster) -> None:
-    """Goal: time is one. How: a sleep of the test between two delayed calls. The two calls before
-    those have outcomes that are forgotten some milliseconds apart, by timers of other partitions.
-    """
+    """Goal: the test and the cluster share one clock. How: the test sleeps between two delayed
+    calls. The outcomes of two earlier calls expire some milliseconds apart, by timers of other
+    partitions."""
     order: list[str] = []
 
     async def call(name: str, days: float) -> None:

@@ -1,4 +1,4 @@
-"""The project's own Python files, parsed once: what every rule of this directory looks at."""
+"""The project's own Python files, parsed once for all rules of this directory."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Source:
         return parts[1] if parts[0] == PACKAGE and len(parts) > 2 else ""
 
     def at(self, node: ast.AST) -> str:
-        """Where a node of the tree stands, as editors understand it."""
+        """The location of an AST node as `path:line`."""
         return f"{self.path}:{getattr(node, 'lineno', 1)}"
 
 

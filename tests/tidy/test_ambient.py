@@ -1,4 +1,4 @@
-"""Who may start tasks, read clocks, throw dice, and touch the machine.
+"""Which modules may start tasks, read clocks, draw random numbers, and access the machine.
 
 Every exception is written down with its reason; one that is no longer needed fails the test too.
 """

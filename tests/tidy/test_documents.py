@@ -81,7 +81,7 @@ def test_commands_can_be_pasted(document: str) -> None:
 
 @pytest.mark.parametrize("document", DOCUMENTS)
 def test_restatectl_knows_its_commands(document: str) -> None:
-    """Goal: what is shown of restatectl exists. How: ask each shown command for its help."""
+    """Goal: every documented restatectl command exists. How: ask each one for its help."""
     lines = re.findall(r"restatectl ((?:[a-z][a-z-]* ?)+)", commands(document))
     unknown = [
         line

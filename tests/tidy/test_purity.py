@@ -1,4 +1,4 @@
-"""Where decisions are made nothing is ambient: no clock, no dice, no loop, no disk, no log."""
+"""Modules that make decisions use no ambient clock, randomness, event loop, disk or log."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ AWAITING = (ast.AsyncFunctionDef, ast.Await, ast.AsyncFor, ast.AsyncWith)
 
 
 def impurities(source: Source) -> list[str]:
-    """What a pure module must not contain, each with its place."""
+    """The violations of purity in a module, each with its location."""
     found = [
         f"{source.at(node)} imports {name}"
         for node, name in imported(source.tree)

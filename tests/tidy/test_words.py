@@ -1,4 +1,4 @@
-"""What must not be in the tree: unfinished work, drawers for anything, files without a purpose."""
+"""The tree must not contain unfinished work, catch-all modules, or files without a purpose."""
 
 from __future__ import annotations
 

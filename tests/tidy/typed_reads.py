@@ -67,7 +67,7 @@ def _read_module(known: _Known, source: Source) -> Iterator[_Function]:
 
 
 def _names(tree: ast.Module, module: str) -> dict[str, Classes]:
-    """What the names of a file stand for: imports, its classes, and type variables."""
+    """Resolve the names of a file: imports, its classes, and type variables."""
     names: dict[str, Classes] = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom):
@@ -93,7 +93,7 @@ def _declared(names: Mapping[str, Classes], node: ast.ClassDef) -> Iterator[tupl
 
 
 def _annotated(names: Mapping[str, Classes], hint: ast.expr | None) -> Classes:
-    """`X`, `X | None`, `Annotated[X, ...]`."""
+    """The classes in a type hint: `X`, `X | None` or `Annotated[X, ...]`."""
     match hint:
         case ast.Name(name):
             return names.get(name, NONE)

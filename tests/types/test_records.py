@@ -21,7 +21,7 @@ RECORDS = st.lists(st.binary(max_size=8), max_size=8)
 
 @given(RECORDS)
 def test_packed_records_come_back(records: list[bytes]) -> None:
-    """Goal: what is packed is unpacked, and `check` agrees."""
+    """Goal: packed records unpack unchanged, and `check` agrees."""
     batch = pack(records)
     assert batch.records() == records
     assert check(batch)

@@ -45,7 +45,7 @@ def test_parses_and_displays(text: str, shown: str, copies: int) -> None:
     ],
 )
 def test_refuses_with_advice(text: str, complaint: str) -> None:
-    """Goal: what is not a property is refused with what to do. Method: table of texts."""
+    """Goal: an invalid property is refused with advice. Method: table of texts."""
     with pytest.raises(ValueError, match=complaint):
         ReplicationProperty.parse(text)
 

@@ -137,8 +137,8 @@ RUN, SHARED = TargetKind.WORKFLOW_RUN, TargetKind.WORKFLOW_SHARED
     ],
 )
 def test_handlers_of_workflows(types: list[str | None], kinds: list[TargetKind]) -> None:
-    """Goal: their names are the user's, and a type that is not told follows from the others.
-    Method: a workflow with two handlers, neither called run.
+    """Goal: the user chooses the handler names, and a missing type is inferred from the other
+    handlers. Method: a workflow with two handlers, neither called run.
     """
     first, second = types
     told = service({"name": "h", "ty": first}, {"name": "i", "ty": second}, ty="WORKFLOW")
@@ -251,7 +251,7 @@ def test_other_content_is_refused(content_type: str | None) -> None:
 
 
 def test_bytes_that_are_no_json() -> None:
-    """Goal: a BadManifest, whatever comes."""
+    """Goal: any bytes that are not JSON raise BadManifest."""
     for body in (b"", b"{", b"\xff", b"[" * 100_000):
         with pytest.raises(BadManifest):
             parse_manifest(V4, body)
@@ -263,5 +263,5 @@ def test_bytes_that_are_no_json() -> None:
      ({"lambdaCompression": "later"}, None), ({}, None)],
 )  # fmt: skip
 def test_compression(told: dict[str, Any], expected: Compression | None) -> None:
-    """Goal: large requests are packed for who can unpack them. How: an offer, an unknown one."""
+    """Goal: large requests are compressed if the SDK supports it. How: an offer, an unknown one."""
     assert parse(manifest(service({"name": "h"}), **told)).compression is expected

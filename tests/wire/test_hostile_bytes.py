@@ -70,7 +70,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], tuple[type[Exception], ...]
 
 
 def changed(sample: bytes, chance: random.Random) -> bytes:
-    """Cut, with some bytes replaced."""
+    """The sample, randomly truncated and with some bytes replaced."""
     data = bytearray(
         sample[: chance.randrange(len(sample) + 1)] if chance.random() < 0.5 else sample
     )

@@ -1,4 +1,4 @@
-"""Entries of a journal: what SDKs write is understood, what the runtime writes they understand."""
+"""Journal entries: the runtime decodes those of SDKs, and SDKs decode those of the runtime."""
 
 from __future__ import annotations
 
@@ -293,7 +293,7 @@ NOTIFICATIONS: list[tuple[Entry, int, NotificationId, Outcome | None]] = [
 def test_notifications_round_trip(
     entry: Entry, kind: int, identity: NotificationId, outcome: Outcome | None
 ) -> None:
-    """Goal: what is written is read again. How: one of each form."""
+    """Goal: notifications survive encoding and decoding. How: one of each form."""
     assert entry.kind == kind
     assert codec.notification_id(entry) == identity
     assert codec.outcome(entry) == outcome

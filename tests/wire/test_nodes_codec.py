@@ -130,7 +130,7 @@ REFUSED: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 @pytest.mark.parametrize(("change", "node_change"), REFUSED.values(), ids=REFUSED)
 def test_refused_variants(change: dict[str, Any], node_change: dict[str, Any]) -> None:
-    """Goal: what other readers refuse is refused here. Method: table of changes."""
+    """Goal: this decoder refuses the same input as other readers. Method: table of changes."""
     raw = minimal() | change
     if node_change:
         raw["nodes"][0][1]["Node"] |= node_change

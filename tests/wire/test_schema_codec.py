@@ -44,8 +44,8 @@ def test_every_option_survives() -> None:
 
 
 def test_only_what_is_new_is_decoded() -> None:
-    """Goal: a registration costs what it changes, not what is registered. Method: services that are
-    in both schemas are the same objects; what has changed is read.
+    """Goal: the cost of a registration depends on the change, not on the size of the schema.
+    Method: services in both schemas are the same objects; changed ones are decoded.
     """
     first = decode_schema(encode_shape(OPTIONS))
     (deployment,) = first.deployments.values()
@@ -126,7 +126,7 @@ def test_what_is_not_understood_is_refused(shape: dict[str, Any], reason: str) -
 
 
 def test_unreadable_schema_is_not_written_back() -> None:
-    """Goal: what a node could not read is not replaced by an older state of it."""
+    """Goal: a node does not overwrite an unreadable schema with an older version."""
     schema = decode_schema(encode_shape(OPTIONS))
     with pytest.raises(AssertionError, match="must not be written"):
         encode_schema(replace(schema, problem="Lambda"))

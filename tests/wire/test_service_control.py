@@ -50,7 +50,7 @@ def begin(version: int) -> SessionBegin:
 
 @pytest.mark.parametrize(("version", "seed", "key"), [(5, 0, ""), (6, -1, ""), (7, -1, "i")])
 def test_start_says_what_its_version_knows(version: int, seed: int, key: str) -> None:
-    """Goal: an SDK knows whom it runs. How: all fields, in each version."""
+    """Goal: the start message identifies the invocation. How: all fields, in each version."""
     start = start_of(begin(version))
     assert start.id == INVOCATION
     assert start.debug_id == id_text(INVOCATION)
@@ -102,7 +102,7 @@ def test_suspensions_of_all_versions_are_read(message: Message, point: AwaitPoin
 
 
 def test_hints_are_read() -> None:
-    """Goal: what a handler waits for is known. How: a tree."""
+    """Goal: the runtime decodes the hint of what a handler awaits. How: a tree."""
     payload = pb.AwaitingOnMessage(awaiting_on=FUTURE).SerializeToString()
     assert service_control.read_awaiting_on(payload) == POINT
 
@@ -179,7 +179,7 @@ def test_a_behavior_of_the_future_is_a_retry() -> None:
 
 
 def test_run_results_become_notifications() -> None:
-    """Goal: what is proposed is what is stored. How: a value, an empty one, a failure."""
+    """Goal: the stored result equals the proposed one. How: a value, an empty one, a failure."""
     for message, outcome in [
         (pb.ProposeRunCompletionMessage(result_completion_id=3, value=b"v"), Success(b"v")),
         (pb.ProposeRunCompletionMessage(result_completion_id=3, value=b""), Success(b"")),

@@ -47,7 +47,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Cut:
-    """What a cutter makes of a stream that comes in steps."""
+    """The output of a cutter for a stream that arrives in steps."""
 
     def __init__(self, stream: bytes, step: int = 7, limit: int = 1000) -> None:
         rng = Random(1)

@@ -241,6 +241,6 @@ def test_destinations(text: str, destination: SnapshotDestination) -> None:
 
 @pytest.mark.parametrize("text", ["", "s3://", "s3:///x", "file://x", "file:///", "gs://b", "b"])
 def test_bad_destinations(text: str) -> None:
-    """Goal: the message names the option. How: what is neither kind."""
+    """Goal: the message names the option. How: destinations of neither supported kind."""
     with pytest.raises(ValueError, match=r"worker\.snapshots\.destination"):
         parse_destination(text)

@@ -1,4 +1,4 @@
-"""Fields that this release does not know survive what it writes."""
+"""This release preserves unknown fields when it writes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def marked(value: Any) -> Any:
 
 
 def without(value: Any) -> Any:
-    """What a release reads that does not know that field."""
+    """The value as a release reads it that does not know the field LATER."""
     if isinstance(value, dict):
         return {key: without(below) for key, below in value.items() if key != LATER}
     return [without(item) for item in value] if isinstance(value, list) else value
@@ -74,8 +74,8 @@ things = some.dictionaries(
 
 @given(things, things)
 def test_an_edit_decides_all_that_is_known(known: dict[str, Any], edited: dict[str, Any]) -> None:
-    """Goal: what this release wants to write is written, whatever stood there, and nothing else if
-    nothing was unknown. Method: any two objects, the first with unknown fields everywhere.
+    """Goal: an edit overwrites all known fields, and adds nothing if no field was unknown. Method:
+    any two objects, the first with unknown fields everywhere.
     """
     result = keep_unknown(marked(known), known, edited)
     assert without(result) == edited

@@ -54,7 +54,7 @@ class Runtime:
     """Arrive when the handler has suspended; with any, a request ends at the first command."""
 
     async def run(self) -> Outcome | AttemptFailure:
-        """Attempt after attempt, until it ends or fails."""
+        """Run attempts until the invocation ends or fails."""
         for _ in range(ATTEMPTS_MAX):
             match await _Attempt(self).run():
                 case AttemptEnded():
@@ -66,13 +66,13 @@ class Runtime:
         raise AssertionError(f"suspended {ATTEMPTS_MAX} times")
 
     def outcome(self) -> Outcome:
-        """What the last command says."""
+        """The outcome in the final Output command."""
         meaning = journal_codec.meaning(self.journal[-1])
         assert isinstance(meaning, Output)
         return meaning.outcome
 
     def known(self, identity: NotificationId) -> Arrival:
-        """What the journal knows."""
+        """Whether the journal has this notification, and whether it is a failure."""
         for entry in self.journal:
             if entry.kind >= 0x8000 and journal_codec.notification_id(entry) == identity:
                 failed = isinstance(journal_codec.outcome(entry), Failure)
@@ -80,7 +80,7 @@ class Runtime:
         return Arrival.PENDING
 
     def store(self, entries: Sequence[Entry]) -> list[Entry]:
-        """Adds what an SDK proposed and what follows; returns the notifications."""
+        """Append the SDK's entries and the answers to them. Return the notifications."""
         stored: list[Entry] = []
         for entry in entries:
             following = (

@@ -1,4 +1,4 @@
-"""Which await points can go on."""
+"""Which await points are runnable."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def known(arrived: str) -> dict[int, Arrival]:
 
 
 def runnable(point: AwaitPoint, arrived: str) -> bool:
-    """With these completions."""
+    """Whether the await point is runnable once these completions have arrived."""
     there = known(arrived)
 
     def look_up(identity: NotificationId) -> Arrival:
@@ -67,7 +67,7 @@ FLAT: list[tuple[Combinator, str, bool]] = [
 
 @pytest.mark.parametrize(("combinator", "arrived", "expected"), FLAT)
 def test_combinators(combinator: Combinator, arrived: str, expected: bool) -> None:
-    """Goal: those of promises in JavaScript. How: two completions, what arrived, the answer."""
+    """Goal: combinators act as for JavaScript promises. How: a table over two completions."""
     assert runnable(AwaitPoint((1, 2), combinator=combinator), arrived) is expected
 
 
@@ -113,7 +113,7 @@ ARRIVED = st.dictionaries(st.integers(1, 9), st.sampled_from("+-"))
 def test_news_never_puts_to_sleep(
     point: AwaitPoint, before: dict[int, str], after: dict[int, str]
 ) -> None:
-    """Goal: who can go on still can later. How: any tree, more arrivals."""
+    """Goal: a runnable await point stays runnable. How: any tree, more arrivals."""
     if runnable(point, " ".join(f"{number}{sign}" for number, sign in before.items())):
         more = {**after, **before}
         assert runnable(point, " ".join(f"{number}{sign}" for number, sign in more.items()))
@@ -154,8 +154,8 @@ def test_signals_are_looked_up_by_what_they_are() -> None:
 
 
 def test_a_cancellation_wakes_when_it_arrives() -> None:
-    """Goal: SDKs that list it wake, and so does everyone once; who has acted on it sleeps. How: a
-    point that lists it, one that does not, as something known and as something new.
+    """Goal: a new cancellation wakes every handler once. An old one wakes only handlers that await
+    it. How: a point that lists it and one that does not, with an old and a new cancellation.
     """
 
     def look_up(identity: NotificationId) -> Arrival:

@@ -123,7 +123,7 @@ def runtime(
 
 
 def value(content: object) -> Success:
-    """What a handler returns."""
+    """A successful result that holds `content` as JSON."""
     return Success(json.dumps(content).encode())
 
 

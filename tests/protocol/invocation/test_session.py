@@ -1,4 +1,4 @@
-"""One attempt: what is sent, what comes of what is received, and what is not allowed."""
+"""One attempt: the frames it sends, the events for frames it receives, and protocol violations."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ ERROR = pb.ErrorMessage(code=500, message="m")
 
 
 def session(version: int = 7, *, is_bidirectional: bool = True) -> Session:
-    """One that has begun."""
+    """A session that has sent its opening frames."""
     begin = replace(BEGIN, protocol_version=version, is_bidirectional=is_bidirectional)
     opened = Session(begin, service_control, OPTIONS)
     opened.opening()
@@ -58,17 +58,17 @@ def session(version: int = 7, *, is_bidirectional: bool = True) -> Session:
 
 
 def frame(kind: MessageType, message: Message, *, ack: bool = False) -> bytes:
-    """What an SDK sends."""
+    """Encode the message as a frame from an SDK."""
     return encode_frame(kind, message.SerializeToString(), REQUESTED_ACK if ack else 0)
 
 
 def entry(kind: MessageType, message: Message) -> Entry:
-    """What comes of it."""
+    """The journal entry for this message."""
     return Entry(kind, message.SerializeToString())
 
 
 def frames(data: bytes) -> list[ServiceFrame]:
-    """What an SDK reads."""
+    """Decode the bytes into frames, as an SDK does."""
     return list(FrameDecoder(10**6).receive(data))
 
 
@@ -76,7 +76,7 @@ def frames(data: bytes) -> list[ServiceFrame]:
 
 
 def test_an_attempt_opens_with_start_and_journal() -> None:
-    """Goal: an SDK replays what it knows. How: three entries, read back."""
+    """Goal: the SDK receives the journal to replay. How: three entries, read back."""
     journal = [INPUT, entry(T.SLEEP_COMMAND, SLEEP), SLEPT]
     sent = frames(b"".join(Session(replace(BEGIN, journal=journal), service_control).opening()))
     assert sent[0].kind == T.START
@@ -162,8 +162,8 @@ VIOLATIONS: list[tuple[bytes, str, ErrorCode]] = [
 
 @pytest.mark.parametrize(("data", "reason", "error_code"), VIOLATIONS)
 def test_violations_end_the_attempt(data: bytes, reason: str, error_code: ErrorCode) -> None:
-    """Goal: what a server cannot act on gets into no log. How: each behind a good command, which
-    counts, and in front of an End, which does not.
+    """Goal: an invalid message never reaches the log. How: send each after a valid command, which
+    counts, and before an End, which does not.
     """
     broken = session()
     good = frame(T.RUN_COMMAND, RUN)
@@ -218,7 +218,7 @@ ENDINGS = [
 
 
 def story(events: list[SessionEvent]) -> tuple[list[Entry], list[SessionEvent]]:
-    """All entries, and how it ended."""
+    """Split the events into the proposed entries and the remaining events."""
     entries = [
         entry for event in events if isinstance(event, EntriesProposed) for entry in event.entries
     ]
@@ -252,7 +252,7 @@ def test_garbage_only_fails(version: int, data: bytes) -> None:
 
 
 def test_notifications_are_sent_as_they_are_stored() -> None:
-    """Goal: an SDK goes on. How: a completion and a signal."""
+    """Goal: the SDK receives notifications, so it can continue. How: a completion and a signal."""
     told = session()
     cancel = journal_codec.signal(SignalIndex(1), None)
     assert frames(told.notify(SLEPT) + told.notify(cancel)) == [
@@ -300,8 +300,8 @@ def test_commands_are_acknowledged_by_their_index(version: int, wanted: list[int
 
 
 def test_nothing_is_sent_after_the_request_has_ended() -> None:
-    """Goal: a closed request is not written to. How: one that cannot go on after its opening, one
-    that is finished, one that is over; all are still listened to, unless over.
+    """Goal: a session does not write to a closed request. How: one session is not bidirectional,
+    one is finished, one has received End. The first two still receive frames.
     """
     finished, over = session(), session()
     finished.finish()

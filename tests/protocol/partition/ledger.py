@@ -51,7 +51,7 @@ E = TypeVar("E")
 
 @dataclass
 class Rows:
-    """A store of rows; scans stop early, to try the paging of those who scan."""
+    """A store of rows. Scans stop early, to exercise the paging of callers."""
 
     rows: dict[bytes, bytes] = field(default_factory=dict[bytes, bytes])
     scan_max: int = 3
@@ -79,7 +79,7 @@ class Rows:
 
 @dataclass
 class Ledger:
-    """One replica. `now_ms` is what the records say."""
+    """One replica. `now_ms` is the timestamp of its records."""
 
     keys: KeyRange = ALL_KEYS
     now_ms: int = 1_000_000
@@ -154,7 +154,7 @@ class Ledger:
         return self.report(invocation, output(value), end=wal.Completed())
 
     def fire_due(self) -> int:
-        """Fire what is due; how many there were."""
+        """Fire the timers that are due and return their number."""
         due = [timer for timer in self.timers() if timer.at_ms <= self.now_ms]
         for timer in due:
             self.write(partition_key_of_id(timer.invocation), wal.FireTimer(timer.key))

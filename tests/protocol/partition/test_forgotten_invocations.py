@@ -1,4 +1,4 @@
-"""Invocations that nothing retains: only who submitted them sees them, and their ids are free."""
+"""Invocations without retention: only their submitter sees them, and their ids can be reused."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def operate(book: Ledger, invocation: RawInvocationId, control: Control) -> None
 
 
 def told(book: Ledger, invocation: RawInvocationId) -> Outcome | None:
-    """What another invocation hears that attaches to this one."""
+    """The answer that another invocation gets when it attaches to this one."""
     waiter = book.call(sdk.service("waits"))
     book.write(partition_key_of_id(invocation), AttachTo(invocation, waiter, 1, True))
     stored = book.of(Stored)[-1]

@@ -21,7 +21,7 @@ GROUPS = 200
 
 
 class Tables(Rows):
-    """Counts how often somebody looks for rows."""
+    """Counts the searches for rows."""
 
     looks = 0
 

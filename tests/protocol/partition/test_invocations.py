@@ -52,7 +52,7 @@ CANCEL = SignalIndex(1)
 def operate(
     book: Ledger, invocation: RawInvocationId, control: Control, ticket: bytes = b"t"
 ) -> ControlStatus:
-    """Do it; what became of it."""
+    """Apply an operator's action to the invocation and return the resulting status."""
     command = wal.Operate(ticket, invocation, control, None, raw_id(7, 999))
     book.write(partition_key_of_id(invocation), command)
     return book.of(Operated)[-1].status
@@ -62,7 +62,7 @@ def operate(
 
 
 def test_a_call_runs_and_ends() -> None:
-    """Goal: the shortest life. Method: submit, report Output and End in one record."""
+    """Goal: the simplest invocation ends. Method: submit, report Output and End in one record."""
     book = Ledger()
     call = book.call(sdk.service(), b"hello")
     assert book.of(Accepted) == [Accepted(call, 1, True, None)]
@@ -217,9 +217,8 @@ def test_a_sleep_wakes_a_suspended_handler_once() -> None:
 
 
 def test_suspending_for_what_is_there_already_goes_on() -> None:
-    """Goal: news that crosses a suspension on its way is not lost. Method: the timer fires while
-    the
-    handler runs, then it suspends for it.
+    """Goal: a notification that races with a suspension is not lost. Method: the timer fires while
+    the handler runs, then it suspends for it.
     """
     book = Ledger()
     call = book.call(sdk.service())
@@ -249,9 +248,9 @@ def named(value: bytes) -> Entry:
 
 
 def test_signals_of_one_name_are_a_queue() -> None:
-    """Goal: a handler that waits twice for signals of one name gets two, and does not run in vain
-    between them. Method: the first comes while it is suspended; it suspends again, having been
-    told of that one.
+    """Goal: a handler that waits twice for signals of one name gets two, and is not woken between
+    them. Method: the first arrives while the handler is suspended. The handler reads it and
+    suspends again.
     """
     book = Ledger()
     call = book.call(sdk.service())
@@ -267,8 +266,8 @@ def test_signals_of_one_name_are_a_queue() -> None:
 
 
 def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
-    """Goal: a second signal of a name wakes a handler that was not told of it. Method: both come
-    while the handler runs, which suspends when it knows only the first.
+    """Goal: a second signal of a name wakes a handler that has not read it. Method: both arrive
+    while the handler runs, and it suspends after reading only the first.
     """
     book = Ledger()
     call = book.call(sdk.service())
@@ -281,7 +280,7 @@ def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
 
 
 def test_an_awakeable_is_resolved_once() -> None:
-    """Goal: what has a number comes once, unlike a name. Method: resolve one twice."""
+    """Goal: a numbered signal is stored once, unlike a named one. Method: resolve one twice."""
     book = Ledger()
     call = book.call(sdk.service())
     for value in (b"1", b"2"):
@@ -321,8 +320,8 @@ def test_a_call_comes_back_to_its_caller() -> None:
 
 
 def test_calls_to_other_partitions_go_through_the_outbox() -> None:
-    """Goal: what belongs elsewhere is kept until it is there. Method: a partition that owns half of
-    the keys calls into the other half and truncates.
+    """Goal: a call to another partition stays in the outbox until it is delivered. Method: a
+    partition that owns half of the keys calls into the other half and truncates.
     """
     half = KeyRange(0, 1 << 63)
     book = Ledger(keys=half)
@@ -366,9 +365,9 @@ def test_cancel_reaches_a_running_handler_and_wakes_a_waiting_one() -> None:
 
 
 def test_cancelling_again_interrupts_the_clean_up() -> None:
-    """Goal: a handler that goes on after a cancellation, and waits, can be cancelled again; and
-    is not woken by the one that it was told of. Method: it suspends, as SDKs do, for the signal
-    as well.
+    """Goal: a handler that continues after a cancellation and waits can be cancelled again. The
+    cancellation that it has already read does not wake it. Method: the handler suspends and also
+    awaits the signal, as SDKs do.
     """
     book = Ledger()
     call = book.call(sdk.service())
@@ -428,7 +427,7 @@ def test_going_on_elsewhere() -> None:
 
 
 def test_promises_complete_once() -> None:
-    """Goal: the first completion stays, and those who wait hear it. Method: the run waits for a
+    """Goal: the first completion wins, and waiting handlers receive it. Method: the run waits for a
     promise; two shared handlers complete it.
     """
     book = Ledger()
@@ -492,8 +491,8 @@ def test_traces_stay_as_long_as_asked(retention: Retention, kept_ms: int, journa
 
 
 def test_a_timer_of_a_former_life_forgets_nobody() -> None:
-    """Goal: purged and called again, an id is kept as long as its second life says. Method: purge
-    at once, call again later, fire the timer of the first life.
+    """Goal: an id that is purged and reused is kept for the retention of the second invocation.
+    Method: purge at once, call again later, fire the timer of the first invocation.
     """
     book = Ledger()
     call = book.call(sdk.service(), retention=Retention(1000, 1000))
@@ -514,7 +513,7 @@ def test_a_timer_of_a_former_life_forgets_nobody() -> None:
 
 
 def test_what_operators_may_do_when() -> None:
-    """Goal: each wish is done or refused by the stage. Method: a table of stages and wishes."""
+    """Goal: the stage decides whether an action is allowed. Method: a table of both."""
     done, already = ControlStatus.DONE, ControlStatus.ALREADY
     over, early = ControlStatus.NOT_RUNNING, ControlStatus.NOT_COMPLETED
     unborn, told = ControlStatus.NOT_BEGUN, ControlStatus.ACCEPTED

@@ -1,4 +1,4 @@
-"""What a paused invocation tells of why it was paused."""
+"""The journal events that explain why an invocation was paused."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FAILURE = {"error_code": 500, "error_message": "boom", "related_command_type": "
 
 
 def failed(book: Ledger, call: RawInvocationId, end: wal.RunEnd | None = None) -> None:
-    """What an invoker reports of a failed attempt, and that it gave up."""
+    """Report a failed attempt as the invoker does. With `end`, also report that it gave up."""
     events = [wal.JournalEvent("TransientError", json.dumps({"ty": "TransientError", **FAILURE}))]
     if end is not None:
         content = {"ty": "Paused", "last_failure": FAILURE}

@@ -39,9 +39,9 @@ def operate(book: Ledger, invocation: RawInvocationId, control: Control) -> None
 
 
 def test_patches_and_invocations_take_turns() -> None:
-    """Goal: what came first has its turn first, and nothing changes under a running handler.
-    Method: run A, queue patch 1, B, patches 2 and 3; end A, then B; look at each step.
-    """
+    """Goal: patches and invocations run in arrival order, and no patch changes the state under a
+    running handler. Method: run A, queue patch 1, B, patches 2 and 3; end A, then B; check each
+    step."""
     book = Ledger()
     first = book.call(sdk.exclusive())
     patch(book, b"1")
@@ -87,8 +87,8 @@ def test_versions_are_compared_in_turn() -> None:
 
 @pytest.mark.parametrize("stop", [Control.PAUSE, None])
 def test_patches_wait_for_invocations_that_rest(stop: Control | None) -> None:
-    """Goal: a paused or suspended invocation goes on with the state that it knows. Method: stop
-    one, patch, kill it: the patch takes effect then.
+    """Goal: a paused or suspended invocation resumes with unchanged state. Method: stop one, patch,
+    kill it: the patch takes effect then.
     """
     book = Ledger()
     call = book.call(sdk.exclusive())

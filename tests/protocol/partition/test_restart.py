@@ -130,8 +130,8 @@ def test_what_is_kept(past: Past, length: int, kept: list[int] | None) -> None:
 
 
 def test_what_is_kept_is_not_done_again(past: Past) -> None:
-    """Goal: calls of the prefix are not made again, and what comes behind it works. Method: restart
-    behind the call; then a step, a suspension for what is known, the end.
+    """Goal: calls of the kept prefix are not repeated, and later commands work. Method: restart
+    after the call; then a step, a suspension on a known result, the end.
     """
     book = past.book
     calls = len(book.of(RunInvocation))
@@ -197,8 +197,8 @@ def test_an_output_that_is_kept_is_the_outcome() -> None:
 
 
 def test_asked_twice_it_is_one_restart(past: Past) -> None:
-    """Goal: who lost the answer may ask again. Method: the same command when the new one has got
-    further.
+    """Goal: a caller may retry after a lost reply. Method: repeat the command after the new
+    invocation has made progress.
     """
     assert past.restart(3) is ControlStatus.DONE
     past.book.report(NEW, sdk.run(8))

@@ -33,7 +33,7 @@ CREATE = Create(SCHEDULE, Retention(), FIRST)
 
 
 class Replica(Ledger):
-    """With at most one schedule."""
+    """A replica that holds at most one schedule."""
 
     def change(self, *changes: Change, ticket: int | None = None) -> Replica:
         for change in changes:
@@ -50,7 +50,7 @@ class Replica(Ledger):
         return [timer for timer in self.timers() if timer.kind is TimerKind.SCHEDULE]
 
     def step(self) -> wal.AdvanceSchedule:
-        """What a leader would propose."""
+        """The command that a leader would propose to advance the schedule."""
         (timer,) = self.own_timers()
         following = Moment(timer.at_ms + 1000, timer.at_ms + 1000)
         kind = TargetKind.SERVICE

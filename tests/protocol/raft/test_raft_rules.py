@@ -62,7 +62,7 @@ def replica(
 
 
 def work(core: RaftCore) -> tuple[RaftMessage, ...]:
-    """Handle all batches; the messages."""
+    """Handle all `Ready` batches and return their messages."""
     messages: list[RaftMessage] = []
     while (ready := core.take_ready()) is not None:
         messages.extend(ready.messages)
@@ -257,7 +257,7 @@ def test_majority_value(reached: list[int], expected: int) -> None:
 
 
 def test_nouns_survive_the_wire() -> None:
-    """Goal: what is sent is what arrives. Method: encode and decode messages as the union."""
+    """Goal: messages survive encoding. Method: encode and decode messages as the union."""
     decoder = msgspec.msgpack.Decoder(RaftMessage)
     for message in (
         AppendEntries(ME, PEER, Term(1), Index(0), Term(0), Index(0), entries(1, 2)),

@@ -44,7 +44,7 @@ class Transcript:
         self.printed: list[str] = []
 
     def run(self, line: str) -> list[str]:
-        """Execute a command; what it printed."""
+        """Execute a command and return its output."""
         self.printed = []
         name, *arguments = line.split()
         getattr(self, f"do_{name}")(*arguments)

@@ -62,7 +62,7 @@ def members(*nodes: Node, version: int = 1) -> NodesConfiguration:
 
 
 class HandLiveness:
-    """Says of each node what the test says."""
+    """Reports the liveness that the test sets for each node."""
 
     def __init__(self, *alive: GenerationalNodeId) -> None:
         self.alive: Watch[frozenset[GenerationalNodeId]] = Watch(frozenset(alive))
@@ -179,7 +179,7 @@ class World:
         return host
 
     def change(self, *changed: Node) -> None:
-        """Everybody learns of a new nodes configuration at once."""
+        """Install a new nodes configuration on all hosts at once."""
         nodes = {**self.nodes.nodes, **{node.id: node for node in changed}}
         version = Version(self.nodes.version + 1)
         self.nodes = replace(self.nodes, version=version, nodes=nodes)
@@ -187,7 +187,7 @@ class World:
             host.cache.install(MetadataKind.NODES_CONFIGURATION, self.nodes)
 
     def partition(self, count: int, copies: int, version: int = 1) -> None:
-        """Everybody learns of a partition table."""
+        """Install a partition table on all hosts."""
         replication = ReplicationProperty.of_nodes(copies)
         table = PartitionTable.equal_ranges(count, replication, Version(version))
         for host in self.hosts.values():

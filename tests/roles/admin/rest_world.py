@@ -83,7 +83,7 @@ class Answering:
 
 @dataclass
 class Endpoints:
-    """What is reachable: manifests by address; anything else refuses connections."""
+    """Serves manifests by address. Any other address refuses connections."""
 
     manifests: dict[str, Any] = field(default_factory=dict[str, Any])
     asked: list[tuple[EndpointAddress, RequestHead]] = field(
@@ -116,7 +116,7 @@ class Endpoints:
 
 @dataclass
 class Patches:
-    """Stands for a patcher: remembers, or fails as told."""
+    """A fake patcher that records requests, or fails as the test specifies."""
 
     patches: list[tuple[str, str, dict[str, bytes], str | None]] = field(
         default_factory=list[tuple[str, str, dict[str, bytes], str | None]]
@@ -141,7 +141,7 @@ class Patches:
 
 @dataclass
 class Controls:
-    """Stands for the leaders: remembers, and answers as told."""
+    """Fake leaders that record requests and answer as the test specifies."""
 
     asked: list[ControlRequest] = field(default_factory=list[ControlRequest])
     answer: Controlled = field(default_factory=lambda: Controlled(ControlStatus.DONE))

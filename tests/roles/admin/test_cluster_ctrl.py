@@ -245,7 +245,7 @@ async def set_configuration(bench: Bench, **changes: Any) -> None:
 
 
 def test_configuration_is_read_and_changed() -> None:
-    """Goal: what is set is read back, in the store and in the cache; nothing new writes nothing."""
+    """Goal: a change reaches the store and the cache. Setting the same values writes nothing."""
 
     async def scenario(bench: Bench) -> None:
         await set_configuration(bench)
@@ -352,7 +352,7 @@ def test_cluster_state_waits_for_the_first_round() -> None:
 
 
 def test_forced_seal_ends_the_log_where_it_is_told() -> None:
-    """Goal: an operator's LSN is the tail, whatever the loglet holds; what is no LSN is refused.
+    """Goal: an operator's LSN is the tail, whatever the loglet holds. An invalid LSN is refused.
 
     How: five records, a forced end in their middle and one beyond them, appends afterwards.
     """

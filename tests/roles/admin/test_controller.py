@@ -32,7 +32,7 @@ from tests.roles.admin.admin_world import HandLiveness, Host, MemoryStore, World
 
 @dataclass
 class FakeWorker:
-    """Obeys instructions at once: runs what lists it, leads what names it, claims the epoch."""
+    """Obeys at once: runs its assigned partitions, leads as instructed, and claims the epoch."""
 
     host: Host
     store: MemoryStore
@@ -94,7 +94,7 @@ class FakeWorker:
 
 @dataclass
 class Cluster:
-    """Admin nodes with controllers, workers that obey, one store, one opinion of who lives."""
+    """Admin nodes with controllers, obedient workers, one store, and one view of liveness."""
 
     world: World
     store: MemoryStore = field(default_factory=MemoryStore)
@@ -272,8 +272,8 @@ def test_node_that_returns_soon_finds_its_replicas() -> None:
 
 
 def test_new_life_that_leads_already_is_wanted_to_lead() -> None:
-    """Goal: who is wanted as the leader is a life, not a node. Method: the new life of node 2 had
-    appointed itself, in the moment in which it knew no other controller.
+    """Goal: the target leader is a node generation, not just a node. Method: node 2 restarts and
+    appoints itself while it knows no other controller.
     """
 
     async def scenario(loop: SimLoop) -> None:
@@ -362,7 +362,7 @@ def test_worker_that_forgot_is_told_again() -> None:
 
 
 def test_pinned_leader_moves_after_resync() -> None:
-    """Goal: what an operator writes takes effect when told, not only at the next full read.
+    """Goal: an operator's change takes effect at a resync, before the next full read.
 
     Method: pin partition 0 to the node that follows, resync; the other controller refuses.
     """
@@ -412,7 +412,7 @@ def test_missed_poll_is_no_death() -> None:
 
 
 def test_malformed_epoch_metadata_is_left_alone() -> None:
-    """Goal: what cannot be understood is not overwritten. Method: garbage under one key."""
+    """Goal: unreadable metadata is not overwritten. Method: garbage under one key."""
 
     async def scenario(loop: SimLoop) -> None:
         cluster = Cluster(World(loop))

@@ -181,7 +181,7 @@ async def test_plans_need_the_metadata_store() -> None:
 
 @pytest.mark.parametrize("subject", ["log_id", "partition_id"])
 async def test_events_are_told(subject: str) -> None:
-    """Goal: everything that was kept of a decision, and who took it."""
+    """Goal: an event shows all recorded details of a decision, and the node that made it."""
     service = Bench().service
     told = (await service.get_events(messages.GetEventsRequest(**{subject: 0}))).events
     assert [(e.at_ms, e.node, e.decision, e.reason) for e in told] == [
@@ -199,7 +199,7 @@ async def test_events_of_nothing_are_refused() -> None:
 
 
 def test_inputs_and_alternatives_of_a_partition() -> None:
-    """Goal: what was known, and why each other worker was not chosen."""
+    """Goal: show the inputs of a placement, and why each other worker was not chosen."""
     draining = replace(member(3), worker_state=WorkerState.DRAINING)
     nodes = members(member(1), member(2), draining, member(4), member(5))
     frozen = PlacementPolicy("audit")

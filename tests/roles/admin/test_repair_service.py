@@ -78,8 +78,8 @@ async def refusal(bench: Bench, request: StartRepairRequest | GetRepairRequest) 
 
 
 async def test_one_repair_at_a_time() -> None:
-    """Goal: who starts again watches the one that runs; a dry run is not taken for a repair; when
-    it is over the next one may begin."""
+    """Goal: a second start returns the running repair. A dry run does not count as a repair. The
+    next repair may begin when the first has ended."""
     bench = Bench()
     await bench.service.start_repair(start())
     await asyncio.sleep(0)

@@ -141,8 +141,8 @@ async def test_state_of_what_has_none(bench: Bench, name: str, status: int) -> N
 
 
 async def test_state_of_nobody_can_be_cleared(bench: Bench) -> None:
-    """Goal: what a service left behind can go, as on Restate's own server: no service is asked
-    for when there is nothing to set."""
+    """Goal: the leftover state of a service can be cleared, as on Restate's own server. The service
+    need not exist when the request sets nothing."""
     cleared = await bench.call("POST", "/services/Nope/state", state(new_state={}))
     assert cleared.status == 202
     assert bench.patches.patches == [("Nope", "k", {}, None)]
@@ -180,7 +180,7 @@ async def test_body_is_bounded(bench: Bench) -> None:
 
 
 async def test_body_must_be_declared_as_json(bench: Bench) -> None:
-    """Goal: what a browser sends to other sites without asking is not taken."""
+    """Goal: the API refuses bodies that a browser sends cross-site without a preflight."""
     for content_type in ("text/plain", "application/x-www-form-urlencoded", ""):
         reply = await bench.call("POST", "/deployments", b"{}", content_type=content_type)
         assert "application/json" in reply.refused(415)

@@ -130,7 +130,7 @@ async def test_views_are_those_of_the_reference(bench: Bench) -> None:
 
 
 async def test_an_sdk_says_whether_it_is_bidirectional(bench: Bench) -> None:
-    """Goal: the SDK's word counts, over HTTP/1.1 as well, and what follows from it is shown.
+    """Goal: the SDK's declared mode counts, also over HTTP/1.1, and the API shows its effects.
     Method: an SDK that serves both directions at once, then one that does not.
     """
     tuned = service("Greeter", "SERVICE", {"name": "greet"}, inactivityTimeout=61_000)
@@ -361,7 +361,7 @@ async def test_registrations_that_make_no_sense(
     ],
 )
 async def test_addresses_that_are_taken(bench: Bench, uri: str, kept: str) -> None:
-    """Goal: an address may hold keys. Method: table; what is registered, and asked."""
+    """Goal: an address may hold keys. Method: table; check the URI that discovery requests."""
     bench.endpoints.manifests[kept] = manifest(GREETER)
     assert (await bench.post("/deployments", uri=uri)).status == 201
     assert [address.uri for address, _ in bench.endpoints.asked] == [kept]

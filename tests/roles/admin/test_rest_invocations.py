@@ -1,4 +1,4 @@
-"""Acting on invocations over HTTP: each action, each answer of a leader, and who is asked."""
+"""Acting on invocations over HTTP: each action, each reply of a leader, and the routing."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def test_actions(bench: Bench, action: str, control: Control) -> None:
     ],
 )
 async def test_answers(bench: Bench, status: ControlStatus, expected: int) -> None:
-    """Goal: what became of it, as a status; refusals with a message. Method: table."""
+    """Goal: each outcome maps to an HTTP status, and refusals have a message. Method: table."""
     bench.controls.answer = Controlled(status)
     reply = await bench.call("PATCH", f"{PATH}/kill")
     assert reply.status == expected
@@ -202,7 +202,7 @@ async def test_old_form(bench: Bench) -> None:
 
 
 async def test_what_is_refused_here(bench: Bench) -> None:
-    """Goal: ids that are none, actions that do not exist, leaders that do not answer."""
+    """Goal: errors for invalid ids, unknown actions, and leaders that do not answer."""
     (await bench.call("PATCH", "/invocations/inv_nonsense/kill")).refused(400)
     (await bench.call("PATCH", f"{PATH}/explode")).refused(404)
     bench.controls.error = Unanswered("there is no leader")
@@ -252,7 +252,7 @@ def test_control_goes_to_the_leader_of_its_partition() -> None:
 
 
 def test_standing_of_an_invocation() -> None:
-    """Goal: what the table says; None for an unknown one."""
+    """Goal: the result comes from the status table, and is None for an unknown invocation."""
     known = {"target_service_name": "Greeter", "status": "completed"}
     pinned = {"pinned_deployment_id": "dp_1", "pinned_service_protocol_version": 6}
 

@@ -23,7 +23,7 @@ from tests.roles.admin.admin_world import HandLiveness, World, life
 
 @dataclass
 class Leading:
-    """Two nodes and two partitions; node 2 answers patches as told."""
+    """Two nodes and two partitions. Node 2 answers patches as the test specifies."""
 
     world: World
     liveness: HandLiveness = field(default_factory=lambda: HandLiveness(life(1), life(2)))

@@ -245,7 +245,7 @@ class Bench:
         router.serve(NotifyInvocation, notify)
 
     def end(self, outcome: Outcome) -> None:
-        """All invocations that run end like this."""
+        """End all running invocations with this outcome."""
         for invocation in self.known:
             self.outcomes.setdefault(invocation, outcome)
         self.ended.set()

@@ -172,7 +172,7 @@ def test_idempotency_key_names_one_invocation() -> None:
 
 
 def test_empty_idempotency_key_is_a_key() -> None:
-    """Goal: what a client sends as key is one, also when it is empty. Method: two calls."""
+    """Goal: an empty idempotency key still counts as a key. Method: two calls."""
 
     async def scenario(bench: Bench) -> None:
         empty = {"idempotency-key": ""}
@@ -443,7 +443,7 @@ def test_awakeables() -> None:
 
 
 def test_health_and_cors() -> None:
-    """Goal: what load balancers and browsers ask."""
+    """Goal: the ingress answers health checks and the CORS requests of browsers."""
 
     async def scenario(bench: Bench) -> None:
         health = await bench.request("GET", "/restate/health")
@@ -485,7 +485,7 @@ def test_client_that_leaves_cancels_nothing() -> None:
 
 
 def test_node_that_stops_says_so() -> None:
-    """Goal: who waits hears 503 with the id, not a cut; what comes later is served."""
+    """Goal: a waiting caller gets 503 with the id, not a disconnect. Later calls are served."""
 
     async def scenario(bench: Bench) -> None:
         bench.outcome = None

@@ -1,4 +1,4 @@
-"""Paths of the ingress: what they ask for, and what they cannot mean."""
+"""Paths of the ingress: the request that each one means, and invalid paths."""
 
 from __future__ import annotations
 

@@ -229,8 +229,8 @@ def test_a_digest_leaves_out_what_is_not_durable() -> None:
 
 
 def test_sums_are_of_what_is_certain() -> None:
-    """Goal: sums tell what is here, trimmed and doubtful records apart, from anywhere in the middle
-    of runs. Method: holes, a trim, and a backfill whose sync is stalled."""
+    """Goal: sums cover stored records, except trimmed and doubtful ones, even from the middle of a
+    run. Method: holes, a trim, and a backfill whose sync is stalled."""
 
     async def story(server: Server) -> None:
         await server.send(store(1, 5))
@@ -289,9 +289,9 @@ def test_sums_end_before_damage() -> None:
 
 
 def test_a_damaged_row_hides_no_other() -> None:
-    """Goal: what is sound behind a damaged row can be found, read and relied on: the only copy of a
-    record may lie there. In the next life a repair puts the damaged one right. Method: spoil the
-    middle of three rows.
+    """Goal: intact rows after a damaged one can be found, read and relied on, since they may hold
+    the only copy of a record. After a restart, a repair replaces the damaged row. Method: damage
+    the middle of three rows.
     """
 
     async def story(server: Server) -> None:
@@ -370,7 +370,7 @@ def test_trimmed_rows_go_away_and_stay_away() -> None:
     "faults", [DiskFaults(sync_error_probability=1.0), DiskFaults(write_error_probability=1.0)]
 )
 def test_a_failed_disk_denies_everybody_once(faults: DiskFaults) -> None:
-    """Goal: stores, seals and duplicates that wait hear DISABLED, and so does who comes later."""
+    """Goal: waiting stores, seals and duplicates get DISABLED, and so do later requests."""
 
     async def story(server: Server) -> None:
         await server.send(store(1, 1))

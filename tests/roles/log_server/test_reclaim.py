@@ -1,4 +1,4 @@
-"""Who gives trimmed disk back, and when."""
+"""How and when a log server reclaims the disk space of trimmed records."""
 
 from __future__ import annotations
 

@@ -72,7 +72,7 @@ def new_node(host: str, node_id: PlainNodeId) -> Node:
 
 @dataclass(slots=True)
 class Machine:
-    """One life of a node."""
+    """One process of a node, from its start to its end."""
 
     host: str
     incarnation: Incarnation
@@ -94,7 +94,7 @@ class Machine:
 
 
 class World:
-    """Machines by host name; each restart makes a new life on the same disk."""
+    """Machines by host name. Each restart creates a new process on the same disk."""
 
     def __init__(
         self,
@@ -189,7 +189,7 @@ class World:
         return Machine(host, incarnation, cache, fabric, client, server, tasks)
 
     async def join(self, host: str) -> None:
-        """What booting does: enter the nodes configuration, with the next generation."""
+        """Enter the nodes configuration with the next generation, as a booting node does."""
         machine = self.machines[host]
 
         def edit(stored: bytes | None) -> bytes:
@@ -240,7 +240,7 @@ class World:
         await self.until(lambda: all(self.is_settled_member(host) for host in hosts))
 
     async def restart(self, host: str, addresses: tuple[str, ...]) -> Machine:
-        """A new life on the same disk, which joins by itself later."""
+        """Start a new process on the same disk. It joins in the background."""
         machine = await self.boot(host, addresses)
         self.loop.spawn(machine.incarnation, self.join(host))
         return machine

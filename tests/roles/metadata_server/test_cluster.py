@@ -100,9 +100,9 @@ def test_a_blank_disk_of_a_provisioned_node_founds_nothing() -> None:
 
 @pytest.mark.parametrize("death", list(Death))
 def test_all_restart_from_disk(death: Death) -> None:
-    """Goal: what was acknowledged survives all of them. Method: kill all three at once; their new
-    lives find each other by what is on the disks alone, elect, and serve the value.
-    """
+    """Goal: acknowledged writes survive a crash of all members. Method: kill all three at once.
+    After the restart they find each other from their disks alone, elect a leader, and serve the
+    value."""
 
     async def main(loop: SimLoop) -> None:
         world = World(loop)
@@ -239,8 +239,8 @@ def test_a_member_that_was_removed_while_it_was_down_retires() -> None:
 
 
 def test_a_lost_disk_is_not_taken_for_the_member() -> None:
-    """Goal: who forgot its votes is not heard. Method: wipe a member's disk; it is refused with
-    the documented words until it was removed, then it can be added as somebody new.
+    """Goal: a member that lost its votes is ignored. Method: wipe a member's disk. It is refused
+    with the documented message until it is removed. Then it can be added as a new member.
     """
 
     async def main(loop: SimLoop) -> None:

@@ -1,4 +1,4 @@
-"""Going on from one metadata server: what is kept, what happens to those that come back."""
+"""Recovery from one metadata server: which data is kept, and what happens to returning members."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ N2 = PlainNodeId(2)
 
 
 async def bereaved(world: World) -> Machine:
-    """N2, whose two peers are gone."""
+    """Found a cluster and return N2 after it has lost both peers."""
     await world.found(HOSTS)
     n1 = world.machines["n1"]
     await world.run(n1, n1.client.put("key", value(1, "kept"), DoesNotExist()))
@@ -206,9 +206,9 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
 
 
 def test_the_old_majority_gives_up_without_meeting_the_survivor() -> None:
-    """Goal: news of the recovered group are enough, wherever they come from. Method: the survivor
-    is cut off; both others come back and elect a leader; then one hears of a nodes configuration
-    that it cannot have written."""
+    """Goal: old members give up when they learn of the recovered group from any source. Method: cut
+    off the survivor. The two others return and elect a leader. Then one receives a nodes
+    configuration that it cannot have written."""
 
     async def main(loop: SimLoop) -> None:
         world = World(loop)
@@ -315,8 +315,8 @@ def test_a_forced_recovery_ends_a_group_that_is_alive() -> None:
 
 
 def test_of_two_survivors_the_one_with_more_is_named() -> None:
-    """Goal: no entry is given up that somebody has. Method: five members, three lost; of the two
-    left one was down while the others went on."""
+    """Goal: recovery drops no entry that a survivor has. Method: five members, three lost; one of
+    the two survivors was down while the others continued."""
 
     async def main(loop: SimLoop) -> None:
         world = World(loop)

@@ -1,4 +1,4 @@
-"""Invocations of random lives, and a leader that runs some of them: what tests of lists share."""
+"""Shared by the tests of lists: invocations with random histories, and a leader that runs some."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TARGETS = [
 
 
 class Run:
-    """What introspection sees of a run."""
+    """The attributes of a run that introspection reads."""
 
     attempt = None
     retry_count = 0
@@ -62,7 +62,7 @@ def some_record(rng: Random) -> InvocationRecord:
 
 
 def view_of(store: Tables, index: InvocationIndex, rng: Random, uuid: int = 1) -> View:
-    """With runs of some that are invoked, and of some that are not any more."""
+    """A view with runs of random invocations, some of which are no longer invoked."""
     ids = [raw_id(n, uuid) for n in range(30) if rng.random() < 0.3]
     runs = Runs([Run(invocation, rng) for invocation in ids])
     return View(store, index, cast("Any", runs), cast("Any", None))

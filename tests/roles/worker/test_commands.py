@@ -1,4 +1,4 @@
-"""What handlers may ask for, and whom they call."""
+"""Which commands handlers may send, and the targets of their calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Invocations by time and by number: what the index says, compared with the rows themselves."""
+"""Invocations by time and by number: the index compared with the rows themselves."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def rows_of(invocation: RawInvocationId, record: InvocationRecord | None) -> lis
 
 
 def read(view: View, request: ReadRows) -> list[list[Any]]:
-    """All pages."""
+    """Read the rows of all pages."""
     rows: list[list[Any]] = []
     after: bytes | None = b""
     while after is not None:
@@ -71,7 +71,7 @@ def read(view: View, request: ReadRows) -> list[list[Any]]:
 
 
 def check(view: View, rng: Random) -> None:
-    """What the index says is what the rows say."""
+    """Assert that the index agrees with the rows."""
     for name, table in LISTED_TABLES.items():
         at = {column: table.names.index(column) for column in ("id", "status")}
         stored = read(view, ReadRows(P, name))
@@ -118,7 +118,7 @@ def run(main: Callable[[SimLoop, SimMedium], Awaitable[None]], seed: int) -> Non
 
 
 async def write_as_before(disk: Disk, rng: Random) -> None:
-    """Apply records as a release does that knows no index."""
+    """Apply records like a release that has no index."""
     options = StoreOptions((FAMILY,), write_ahead_log=False, write_buffer_bytes=1024)
     rows = disk.open_store(store_path(P), options)
     batch = rows.batch()

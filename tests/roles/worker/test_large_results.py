@@ -1,4 +1,4 @@
-"""Results that lie beside the rows of their invocations, and the rows that everybody else sees."""
+"""Results that are stored beside the rows of their invocations, and how readers see those rows."""
 
 from __future__ import annotations
 

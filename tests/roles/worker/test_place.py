@@ -1,4 +1,4 @@
-"""What an attempt asks, and what it takes answers for that are no conversation."""
+"""The request of an attempt, and how it interprets responses outside the service protocol."""
 
 from __future__ import annotations
 

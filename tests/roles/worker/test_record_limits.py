@@ -1,4 +1,4 @@
-"""How large a record of a partition may be, and what becomes of what is larger."""
+"""The size limit of a partition's records, and the handling of larger ones."""
 
 from __future__ import annotations
 

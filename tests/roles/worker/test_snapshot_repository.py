@@ -175,9 +175,9 @@ def test_unreliable_store(seed: int) -> None:
 
 
 def test_orphans_are_swept_when_newer_snapshots_are_known() -> None:
-    """Goal: what a crash left goes; a snapshot that may still be announced stays, whatever the
-    clocks say. How: the files of two unknown ones, one before and one after the newest.
-    """
+    """Goal: the sweep deletes the leftovers of a crash. It keeps a snapshot that may still be
+    announced, regardless of clocks. How: the files of two unknown snapshots, one before and one
+    after the newest."""
 
     async def scenario() -> None:
         nodes = Nodes()
@@ -292,7 +292,7 @@ def test_two_clusters_on_one_prefix(stranger: RepositoryIdentity) -> None:
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"<html>", b'{"version":"V9"}'])
 def test_unreadable_latest_is_left_alone(content: bytes) -> None:
-    """Goal: what cannot be understood is not overwritten. How: files that are not latest.json."""
+    """Goal: an unreadable latest.json is not overwritten. How: files with invalid content."""
 
     async def scenario() -> None:
         nodes = Nodes()

@@ -1,4 +1,4 @@
-"""What operators hear of the snapshot repository: lists, verdicts, and why there are none."""
+"""The operator's view of the snapshot repository: lists, verdicts, and errors."""
 
 from __future__ import annotations
 
@@ -133,8 +133,8 @@ def test_a_snapshot_that_was_replaced_is_not_bad() -> None:
 
 
 def test_refusals() -> None:
-    """Goal: each reason has its status: what is wrong everywhere ends the search of a tool, what
-    only this node lacks does not. Method: no repository, wrong ids, another cluster, an outage."""
+    """Goal: each reason has its status. A tool stops at a cluster-wide error, and tries another
+    node after a local one. Method: no repository, wrong ids, another cluster, an outage."""
 
     async def scenario() -> None:
         nodes = Nodes()

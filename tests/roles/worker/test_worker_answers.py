@@ -1,4 +1,4 @@
-"""Who is answered what about an invocation that another call began, or that nothing retains."""
+"""The replies about an invocation that another call started, or that has no retention."""
 
 from __future__ import annotations
 
@@ -89,8 +89,8 @@ def test_the_trace_of_a_caller_reaches_the_service(seed: int) -> None:
 
 
 def test_the_run_of_a_workflow_has_one_caller(seed: int) -> None:
-    """Goal: who calls a run that another call began hears that at once, be it in the log or not
-    yet; the first waits for the end. Method: the handler waits for the test.
+    """Goal: a duplicate call of a workflow returns at once, whether or not the first is in the log
+    yet. The first call waits for the result. Method: the handler waits for the test.
     """
 
     async def main(world: World) -> None:

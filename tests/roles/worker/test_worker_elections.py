@@ -104,8 +104,8 @@ def test_a_late_announcement_is_fenced(seed: int) -> None:
 
 
 def test_a_paused_leader_finds_out(seed: int) -> None:
-    """Goal: who slept through its own fall serves no more. Method: freeze the leader, elect
-    another, let the first go on."""
+    """Goal: a leader that was replaced while paused stops serving. Method: freeze the leader, elect
+    another, resume the first."""
 
     async def main(world: World) -> None:
         one, two = await world.add_workers(2)

@@ -117,9 +117,9 @@ def test_a_handler_gets_the_state_that_it_names(seed: int) -> None:
 
 
 def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
-    """Goal: a leader dies in mid-handler; the next one replays, a finished step is not repeated,
-    and who asks the next leader gets the outcome. Method: one step, then a wait for the test.
-    """
+    """Goal: when a leader dies in mid-handler, the next one replays the journal, does not repeat a
+    finished step, and returns the outcome to callers. Method: one step, then a wait for the
+    test."""
 
     async def main(world: World) -> None:
         steps: list[str] = []
@@ -148,7 +148,7 @@ def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
         asked = asyncio.ensure_future(submit(second, call))
         go_on.set()
         assert (await asked).outcome == Success(b"onetwo")
-        # The attempt of the dead leader goes on by itself, and is not heard.
+        # The attempt of the dead leader keeps running, but its reports are ignored.
         assert steps.count("one") == 1
 
     run(main, seed)
@@ -215,8 +215,8 @@ def test_signals_of_one_name_are_taken_one_by_one(seed: int) -> None:
 
 
 def test_what_has_come_is_not_waited_for(seed: int) -> None:
-    """Goal: SQL shows what a handler waits for, not what it has waited for, even if its SDK tells
-    late. Method: a handler that tells before and after a sleep, and goes on working.
+    """Goal: SQL shows only what a handler still awaits, even if its SDK reports late. Method: a
+    handler reports the same await before and after a sleep, and keeps working.
     """
 
     async def main(world: World) -> None:
@@ -255,8 +255,8 @@ def test_what_has_come_is_not_waited_for(seed: int) -> None:
 
 
 def test_entries_pin_an_invocation_waiting_does_not(seed: int) -> None:
-    """Goal: what has only waited may go to the next deployment, what has an entry may not. Method:
-    two handlers that wait for an awakeable, one of them after a step.
+    """Goal: an invocation may move to the next deployment until its handler has written an entry.
+    Method: two handlers that wait for an awakeable, one of them after a step.
     """
 
     async def main(world: World) -> None:
@@ -384,8 +384,8 @@ def test_operators_end_a_handler(seed: int, control: Control) -> None:
 
 
 def test_a_restart_goes_on_from_the_middle(seed: int) -> None:
-    """Goal: what a restart keeps is replayed, not done again, and the rest is. Method: two steps
-    with a call between them; restart behind the call.
+    """Goal: a restart replays the kept prefix and executes the rest again. Method: two steps with a
+    call between them; restart after the call.
     """
 
     async def main(world: World) -> None:

@@ -37,7 +37,7 @@ def test_nothing_runs_without_an_order() -> None:
 
 
 def test_a_replica_that_is_moved_away_stops_and_may_return() -> None:
-    """Goal: what runs follows the replica sets. Method: away, back, and back at once."""
+    """Goal: processors follow the replica sets. Method: move away, back, and back at once."""
 
     async def main(world: World) -> None:
         one, two = await world.add_workers(2)
@@ -147,8 +147,8 @@ def _reborn(nodes: NodesConfiguration) -> NodesConfiguration:
     ],
 )
 def test_activation(before: Change, after: WorkerState) -> None:
-    """Goal: a new worker becomes active, what operators or later lives did stays. Method: change
-    the configuration while the store is unreachable, then let the worker reach it."""
+    """Goal: a new worker becomes active, but keeps changes by operators or later generations.
+    Method: change the configuration while the store is unreachable, then reconnect the worker."""
 
     async def main(world: World) -> None:
         world.metadata.unavailable = True

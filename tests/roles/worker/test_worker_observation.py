@@ -59,7 +59,7 @@ def read(worker: Worker) -> dict[Any, Any]:
 
 
 def queue(worker: Worker, service: str) -> list[int]:
-    """Its length, and its age in seconds."""
+    """The length of the service's queue, and its age in seconds."""
     return [round(read(worker)[one, service]) for one in (metrics.QUEUE_LENGTH, metrics.QUEUE_AGE)]
 
 

@@ -101,7 +101,7 @@ def test_an_orderly_stop_flushes_and_steps_down() -> None:
 
 
 class _Image:
-    """What lies on the disk of a node that does not run."""
+    """The disk contents of a stopped node."""
 
     def __init__(self, worker: Worker) -> None:
         self._rows = worker.medium.stores[store_path(P0)].families["data"]
@@ -137,8 +137,8 @@ def test_a_trim_gap_parks_the_processor() -> None:
 
 
 def test_a_record_of_a_newer_format_stops_the_node() -> None:
-    """Goal: an older release does not stay as a member that cannot go on; it says what to start,
-    and keeps its rows. Method: such a record behind three that it knows.
+    """Goal: an older release that cannot apply a record stops, names the release to start, and
+    keeps its rows. Method: append such a record after three readable ones.
     """
 
     async def main(world: World) -> None:

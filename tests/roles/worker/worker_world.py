@@ -138,7 +138,7 @@ class MemoryReader:
 
 
 class MemoryAppender:
-    """Keeps order; repeats what it wrote when the log says so; waits while the log holds it."""
+    """Appends in order. The log can make it repeat a write or wait."""
 
     def __init__(self, logs: MemoryLogs, log: LogId) -> None:
         self._logs = logs
@@ -292,7 +292,7 @@ class MemoryMetadata:
 
 
 class Worker:
-    """One node with the worker role, over all its lives."""
+    """One node with the worker role, across its restarts."""
 
     def __init__(self, world: World, number: int) -> None:
         self.world = world
@@ -313,7 +313,7 @@ class Worker:
         return GenerationalNodeId(self.id, self.generation)
 
     async def boot(self) -> None:
-        """Begin a life, and serve."""
+        """Start a new generation of the node, and serve."""
         self.generation += 1
         self.process = self.world.loop.boot(self.host)
         await self.world.loop.spawn(self.process, self._start())
@@ -493,7 +493,7 @@ class World:
     async def order(
         self, leader: Worker | None, *, to: Sequence[Worker] = (), partition: PartitionId = P0
     ) -> None:
-        """What a controller does: tell every worker of the placement and of the target leader."""
+        """Send the placement and the target leader to the workers, as a controller does."""
         blob = self.metadata.values[epoch_metadata_key(partition)]
         target = None if leader is None else leader.me
         request = ControlProcessors([Assignment(partition, blob, target)])

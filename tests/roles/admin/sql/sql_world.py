@@ -1,4 +1,4 @@
-"""Rows to query, and queries of them: what the tests of SQL share."""
+"""Rows and query helpers that the SQL tests share."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ CAPTURED_QUERIES: list[dict[str, str]] = json.loads((HERE / "captured_queries.js
 
 
 def stored(column: Column, told: Any) -> Any:
-    """The value of a row of which JSON tells this."""
+    """Convert a JSON value to the value that a row stores."""
     if told is None:
         return None
     match column.type:
@@ -54,7 +54,7 @@ def captured_rows(table: SqlTable) -> list[list[Any]]:
 
 
 class CapturedRows:
-    """The captured rows as a source that remembers what was asked of it, and knows no index."""
+    """A source of the captured rows that records its requests and has no index."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, Restriction]] = []
@@ -67,7 +67,7 @@ class CapturedRows:
 
 
 class Portions:
-    """A source, and its only scan, that gives these portions of rows; then it fails, if told so."""
+    """A source, and its only scan, that returns these portions of rows, then optionally fails."""
 
     missing: Sequence[Missing] = ()
     is_narrow = False

@@ -1,4 +1,4 @@
-"""What Restate's command line asks, and the JSON that a Restate node answered: the same here."""
+"""The queries of Restate's command line return the same JSON here as on a Restate node."""
 
 from __future__ import annotations
 

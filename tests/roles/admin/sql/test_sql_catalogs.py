@@ -244,8 +244,8 @@ def test_nodes_and_logs_are_shown() -> None:
 
 
 def test_partitions_are_shown() -> None:
-    """Goal: who leads, who replicates, how far they are. How: a partition on the move, and one that
-    is nowhere yet.
+    """Goal: the rows show leaders, replicas and their progress. How: one partition that is moving,
+    and one that is not placed yet.
     """
 
     async def scenario(bench: Operated) -> None:
@@ -289,8 +289,8 @@ def test_without_metadata_store_placement_is_not_shown_as_empty() -> None:
 
 
 def test_every_living_node_is_asked_for_what_it_alone_knows() -> None:
-    """Goal: rows of those that answer, and a word about the others. How: N2 answers, N1 does not
-    know the table, N3 is dead.
+    """Goal: the result has the rows of the nodes that answer, and mentions the other nodes. How: N2
+    answers, N1 does not know the table, N3 is dead.
     """
 
     async def scenario(bench: Operated) -> None:

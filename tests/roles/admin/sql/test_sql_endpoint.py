@@ -77,7 +77,7 @@ async def test_a_client_that_leaves_before_the_answer_ends_its_query() -> None:
 
 @pytest.mark.parametrize("content_type", ["", "text/plain", "application/x-www-form-urlencoded"])
 async def test_web_pages_of_others_cannot_ask(content_type: str) -> None:
-    """Goal: no page that an operator opens runs queries. How: what browsers send without asking."""
+    """Goal: a foreign web page cannot run queries. How: requests that need no CORS preflight."""
     found = await ask(engine_of(CapturedRows()), query("select 1"), content_type=content_type)
     assert found[0] == 415 and b"application/json" in found[2]
 

@@ -1,4 +1,4 @@
-"""Queries from SQL to rows: what comes out, what goes wrong, what it may cost."""
+"""Queries from SQL to rows: results, errors and resource limits."""
 
 from __future__ import annotations
 
@@ -221,7 +221,7 @@ async def test_several_scans_of_one_query_are_given_up_together() -> None:
 
 
 async def test_queries_at_once_are_bounded() -> None:
-    """Goal: who finds no place waits a while and is refused. How: one place, which is taken."""
+    """Goal: a query without a free slot waits, then is refused. How: occupy the only slot."""
     engine = engine_of(Stalled(), queries_max=1, wait_s=0.05)
     first = engine.query("select * from state", ResultFormat.JSON)
     await anext(first)
@@ -275,7 +275,7 @@ async def test_the_loop_is_free_while_a_query_computes() -> None:
 
 
 def test_nothing_is_loaded_before_the_first_query() -> None:
-    """Goal: a node without queries pays nothing. How: import a whole node, look what came along."""
+    """Goal: a node without queries pays nothing. How: import a node, inspect the loaded modules."""
     program = (
         "import sys, restate_node.node.edges, restate_node.roles.admin.sql.endpoint\n"
         "print([name for name in ('datafusion', 'pyarrow') if name in sys.modules])"

@@ -1,4 +1,4 @@
-"""Values as JSON: what Arrow's own writer, which Restate uses, makes of them."""
+"""The JSON form of values matches that of Arrow's own writer, which Restate uses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a filter says about where rows are: proved, or not used."""
+"""A filter narrows a read only if it proves where the rows are."""
 
 from __future__ import annotations
 
