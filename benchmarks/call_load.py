@@ -9,9 +9,9 @@ from time import perf_counter
 from urllib.parse import urlsplit
 
 from benchmarks.http_caller import Caller
+from benchmarks.local_nodes import NAP
 from benchmarks.measurement import percentile
 from benchmarks.processes import processor_seconds
-from benchmarks.three_nodes import NAP
 from benchmarks.world import WorldFailed
 
 ANSWER_WITHIN_S = 60.0

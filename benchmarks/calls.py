@@ -21,10 +21,10 @@ from rich.table import Table
 from benchmarks import processes
 from benchmarks.call_load import CallRound, call_for, caller_of
 from benchmarks.host import host_facts
+from benchmarks.local_nodes import OUR_SERVER, local_nodes
 from benchmarks.plot import Point, draw
 from benchmarks.report import print_table
 from benchmarks.sleeping_service import sleeping_service
-from benchmarks.three_nodes import OUR_SERVER, three_nodes
 from benchmarks.workplace import workplace
 from benchmarks.world import WorldFailed
 from restate_node.runtime.real.loop import run
@@ -79,7 +79,7 @@ async def _server(
             yield ingress, ()
         return
     with workplace("calls", None, keep=arguments.keep) as directory:
-        async with three_nodes(directory, arguments.nodes, command=command) as nodes:
+        async with local_nodes(directory, arguments.nodes, command=command) as nodes:
             yield f"http://127.0.0.1:{nodes.places[0].ingress_port}", nodes.process_ids
 
 

@@ -20,11 +20,11 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.host import host_facts
+from benchmarks.local_nodes import LocalNodes, local_nodes, send_all
 from benchmarks.measurement import MEGABYTE
 from benchmarks.processes import processor_seconds, resident_bytes
 from benchmarks.report import print_table
 from benchmarks.sleeping_service import SERVICE
-from benchmarks.three_nodes import ThreeNodes, send_all, three_nodes
 from benchmarks.workplace import workplace
 from benchmarks.world import WorldFailed
 from restate_node.runtime.real.loop import run
@@ -76,7 +76,7 @@ class Restarts:
         ]
 
 
-async def measure_suspended(nodes: ThreeNodes, count: int, console: Console) -> Suspended:
+async def measure_suspended(nodes: LocalNodes, count: int, console: Console) -> Suspended:
     """Send them through the first node; they are asleep when no node computes any more."""
     before = _resident_mb(nodes)
     highest, began, sent = before, perf_counter(), 0
@@ -97,7 +97,7 @@ async def measure_suspended(nodes: ThreeNodes, count: int, console: Console) -> 
     )
 
 
-async def measure_restarts(nodes: ThreeNodes, rounds: int, console: Console) -> Restarts:
+async def measure_restarts(nodes: LocalNodes, rounds: int, console: Console) -> Restarts:
     """All nodes are stopped in order and started at once, again and again."""
     first: list[float] = []
     everywhere: list[float] = []
@@ -112,7 +112,7 @@ async def measure_restarts(nodes: ThreeNodes, rounds: int, console: Console) -> 
     return Restarts(tuple(first), tuple(everywhere))
 
 
-async def _calm(nodes: ThreeNodes) -> float:
+async def _calm(nodes: LocalNodes) -> float:
     """Wait until two looks in a row find little to do; the cores in use then."""
     former = sys.float_info.max
     while True:
@@ -124,7 +124,7 @@ async def _calm(nodes: ThreeNodes) -> float:
         former = cores
 
 
-def _resident_mb(nodes: ThreeNodes) -> float:
+def _resident_mb(nodes: LocalNodes) -> float:
     return max(resident_bytes(process_id) for process_id in nodes.process_ids) / MEGABYTE
 
 
@@ -134,7 +134,7 @@ async def measure(
     """The cases in one cluster: the restarts have the suspended invocations to recover."""
     found: list[Suspended | Restarts] = []
     console.print("starting three nodes")
-    async with three_nodes(directory) as nodes:
+    async with local_nodes(directory) as nodes:
         if "suspended" in arguments.case:
             found.append(await measure_suspended(nodes, arguments.invocations, console))
         if "restart" in arguments.case:

@@ -30,10 +30,10 @@ from benchmarks.grown_stores import (
 )
 from benchmarks.host import host_facts
 from benchmarks.http_caller import Caller
+from benchmarks.local_nodes import PARTITIONS, LocalNodes, local_nodes
 from benchmarks.processes import processor_seconds
 from benchmarks.report import print_table
 from benchmarks.sleeping_service import OBJECT
-from benchmarks.three_nodes import PARTITIONS, ThreeNodes, three_nodes
 from benchmarks.workplace import workplace
 from benchmarks.world import WorldFailed
 from restate_node.runtime.real.loop import run
@@ -85,7 +85,7 @@ async def _state(directory: Path, size: int) -> Costs:
 
 
 async def _partitions(directory: Path, size: int) -> Costs:
-    async with three_nodes(directory, count=1, partitions=size) as node:
+    async with local_nodes(directory, count=1, partitions=size) as node:
         return {CALL: await _call_ms(node)}
 
 
@@ -105,8 +105,8 @@ CASES: Final[dict[str, Callable[[Path, int], Awaitable[Costs]]]] = {
 
 
 @asynccontextmanager
-async def _grown_node(directory: Path, history: History, size: int) -> AsyncIterator[ThreeNodes]:
-    async with three_nodes(directory, count=1) as node:
+async def _grown_node(directory: Path, history: History, size: int) -> AsyncIterator[LocalNodes]:
+    async with local_nodes(directory, count=1) as node:
         await _query_ms(node, "SELECT count(*) FROM state")  # waits until each partition is led
         await node.stop()
         await add_history(directory / node.places[0].name, PARTITIONS, history, size)
@@ -115,7 +115,7 @@ async def _grown_node(directory: Path, history: History, size: int) -> AsyncIter
         yield node
 
 
-async def _call_ms(node: ThreeNodes) -> float:
+async def _call_ms(node: LocalNodes) -> float:
     """Of the node, for calls to different objects."""
 
     async def call(caller: int) -> None:
@@ -131,7 +131,7 @@ async def _call_ms(node: ThreeNodes) -> float:
     return median(rounds_s) * 1000 / (CALLERS * CALLS_PER_CALLER)
 
 
-async def _query_ms(node: ThreeNodes, query: str) -> float:
+async def _query_ms(node: LocalNodes, query: str) -> float:
     """Until the client has the answer."""
     rounds_s: list[float] = []
     with closing(Caller(node.places[0].admin_port)) as client:

@@ -28,11 +28,11 @@ from rich.table import Table
 
 from benchmarks.cluster_files import HOST, Place
 from benchmarks.host import host_facts
+from benchmarks.local_nodes import PARTITIONS, local_nodes
 from benchmarks.measurement import MEGABYTE
 from benchmarks.processes import processor_seconds, resident_bytes
 from benchmarks.report import print_table
 from benchmarks.sleeping_service import SERVICE
-from benchmarks.three_nodes import PARTITIONS, three_nodes
 from benchmarks.workplace import workplace
 from benchmarks.world import WorldFailed
 from restate_node.ingest.producer import Producer, open_channel
@@ -129,7 +129,7 @@ async def measure(arguments: argparse.Namespace, directory: Path) -> dict[str, f
     records = [pb.IngestionInvocation(offset=offset, payload=payload) for offset in range(count)]
     for record in records if arguments.keys else ():
         record.idempotency_key = str(record.offset)
-    async with three_nodes(directory, 1, arguments.partitions) as nodes:
+    async with local_nodes(directory, 1, arguments.partitions) as nodes:
         (place,), (process,) = nodes.places, nodes.process_ids
         earlier = await asyncio.to_thread(completed_count, place)
         used_s, began_s = processor_seconds([process]), perf_counter()

@@ -15,10 +15,10 @@ from pathlib import Path
 from time import perf_counter
 
 from benchmarks.http_caller import HOST
+from benchmarks.local_nodes import LocalNodes, local_nodes, send_all
 from benchmarks.measurement import MEGABYTE
 from benchmarks.processes import processor_seconds, resident_bytes
 from benchmarks.sleeping_service import SERVICE
-from benchmarks.three_nodes import ThreeNodes, send_all, three_nodes
 from benchmarks.workplace import workplace
 from benchmarks.world import WorldFailed
 from restate_node.runtime.real.loop import run
@@ -31,7 +31,7 @@ DRAIN_S = 5.0
 
 async def measure(directory: Path, calls: int, keys: int) -> None:
     """Print one line for each round of sends, and for each rule under which calls run."""
-    async with three_nodes(directory, count=1, partitions=4) as node:
+    async with local_nodes(directory, count=1, partitions=4) as node:
         await _limit(node, {"rate": {"count": 1, "per": "hour"}})
         share = calls // ROUNDS
         for sent in range(0, share * ROUNDS, share):
@@ -44,7 +44,7 @@ async def measure(directory: Path, calls: int, keys: int) -> None:
         await _drain(node, {"rate": None, "concurrency": 32})
 
 
-async def _drain(node: ThreeNodes, limits: object) -> None:
+async def _drain(node: LocalNodes, limits: object) -> None:
     await _limit(node, limits)
     before = await _completed(node)
     began_s, before_s = perf_counter(), processor_seconds(node.process_ids)
@@ -54,21 +54,21 @@ async def _drain(node: ThreeNodes, limits: object) -> None:
     print(f"{json.dumps(limits)}: {rate:,.0f} a second, {_cost(node, before_s, ended)}")
 
 
-def _cost(node: ThreeNodes, before_s: float, calls: int) -> str:
+def _cost(node: LocalNodes, before_s: float, calls: int) -> str:
     each_us = (processor_seconds(node.process_ids) - before_s) / max(1, calls) * 1e6
     return f"{each_us:,.0f} µs a call, {resident_bytes(node.process_ids[0]) / MEGABYTE:.0f} MB"
 
 
-async def _limit(node: ThreeNodes, limits: object) -> None:
+async def _limit(node: LocalNodes, limits: object) -> None:
     await _ask(node, "PUT", "/limits/rules", [{"pattern": "s", "limits": limits}])
 
 
-async def _completed(node: ThreeNodes) -> int:
+async def _completed(node: LocalNodes) -> int:
     query = "SELECT count(*) AS n FROM sys_invocation WHERE status = 'completed'"
     return json.loads(await _ask(node, "POST", "/query", {"query": query}))["rows"][0]["n"]
 
 
-async def _ask(node: ThreeNodes, method: str, path: str, body: object) -> bytes:
+async def _ask(node: LocalNodes, method: str, path: str, body: object) -> bytes:
     def ask() -> bytes:
         with closing(HTTPConnection(HOST, node.places[0].admin_port)) as connection:
             headers = {"content-type": "application/json", "accept": "application/json"}

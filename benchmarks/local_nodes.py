@@ -1,4 +1,4 @@
-"""Three nodes as processes of their own, with a service registered: for what callers notice."""
+"""Nodes as processes on this machine, with a registered service."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ OUR_SERVER: Final = (sys.executable, "-m", "restate_node.node")
 NAP: Final = f"/{SERVICE}/nap"
 
 
-class ThreeNodes:
-    """Started and stopped together. A benchmark may ask for fewer than three."""
+class LocalNodes:
+    """The nodes of one cluster, which start and stop together."""
 
     def __init__(
         self, directory: Path, count: int, partitions: int, command: Sequence[str]
@@ -99,15 +99,15 @@ class ThreeNodes:
 
 
 @asynccontextmanager
-async def three_nodes(
+async def local_nodes(
     directory: Path,
     count: int = 3,
     partitions: int = PARTITIONS,
     command: Sequence[str] = OUR_SERVER,
-) -> AsyncIterator[ThreeNodes]:
+) -> AsyncIterator[LocalNodes]:
     """A cluster that has answered its first call, for as long as the context lasts."""
     (port,) = processes.free_ports(1)
-    nodes = ThreeNodes(directory, count, partitions, command)
+    nodes = LocalNodes(directory, count, partitions, command)
     async with sleeping_service(port) as uri:
         nodes.start()
         try:
