@@ -57,7 +57,7 @@ from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 from restate_node.wire.pb import common_pb2
 
 MIN_VERSION_WAIT_S: Final = 5.0
-"""For the version of the logs that the operator has seen already."""
+"""How long to wait for the version of the logs that the operator has already seen."""
 _LSN_MAX: Final = (1 << 63) - 1
 
 

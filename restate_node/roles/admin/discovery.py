@@ -42,9 +42,9 @@ _PASSING: Final = (
 )
 """The service does not listen yet, or its former process closed an open connection."""
 _PASSING_STATUSES: Final = (408, 429, 500, 502, 503, 504)
-"""Of proxies, and of services that start."""
+"""Transient statuses of proxies, and of services that are starting."""
 SHOWN_BYTES_MAX: Final = 512
-"""Of an answer that is no manifest, in the error."""
+"""How much of an answer that is not a manifest appears in the error."""
 
 
 class DiscoveryFailed(Exception):
@@ -60,7 +60,7 @@ class DeploymentAddress:
     """Where a deployment is, and how to ask it."""
 
     uri: str
-    """Or an ARN."""
+    """A URI, or the ARN of a function."""
     use_http_11: bool
     additional_headers: Mapping[str, str]
     assume_role_arn: str | None = None

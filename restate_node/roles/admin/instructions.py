@@ -33,7 +33,7 @@ RETRY_S: Final = 0.2
 REMIND_S: Final = 1.5
 """How long a worker may take until its report agrees with an assignment."""
 ASSIGNMENTS_MAX: Final = 512
-"""In one message; the rest follows."""
+"""The limit for one message. Later messages carry the rest."""
 
 
 @dataclass(slots=True)

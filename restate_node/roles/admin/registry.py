@@ -69,7 +69,7 @@ class DeploymentChange:
     """New connection settings of a deployment. None keeps the current value."""
 
     uri: str | None = None
-    """An ARN, too: then `assume_role_arn` holds as well, given or not."""
+    """A URI or an ARN. With an ARN, `assume_role_arn` applies too, even if it is None."""
     use_http_11: bool | None = None
     assume_role_arn: str | None = None
     additional_headers: Mapping[str, str] | None = None

@@ -98,7 +98,7 @@ NOT_YET: Final = "the invocation exists but has not completed yet"
 REJECTED_CODE: Final = 500
 FULL_DISK_RETRY_S: Final = b"10"
 PIECE_BYTES_MAX: Final = 256 * 1024
-"""Of the body of an answer."""
+"""The largest piece in which the body of a response is sent."""
 PIECE_TIMEOUT_S: Final = 60.0
 _CALL_METHODS: Final = ("GET", "POST")
 _VARY: Final = (

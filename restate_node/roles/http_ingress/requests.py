@@ -160,7 +160,7 @@ class RequestBody:
         self._parts: list[bytes] = []
         self._length = 0
         self._waited_s = 0.0
-        """For the client, in all reads."""
+        """The time spent waiting for the client, over all reads."""
         self.is_complete = False
         """Everything was read."""
 

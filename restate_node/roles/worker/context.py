@@ -29,7 +29,7 @@ from restate_node.types.options import WorkerOptions
 from restate_node.types.processor_messages import NodeState
 
 EXPORTS_MAX: Final = 4
-"""Unless the options say otherwise."""
+"""The default limit for concurrent exports of snapshots."""
 DOWNLOADS_MAX: Final = 4
 
 
@@ -42,7 +42,7 @@ class LeadershipListeners:
     on_leader: Callable[[LogId, PartitionId], None]
     """This node is now the preferred writer of the log."""
     on_follower: Callable[[LogId, PartitionId], None]
-    """It no longer is. Comes once after each `on_leader`."""
+    """This node is no longer the preferred writer. Called once after each `on_leader`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class Neighbours:
     ask: Callable[[PlainNodeId], Awaitable[NodeState]]
     """The state of a node's processors; raises RpcFailure."""
     workers: Callable[[], int]
-    """How many there are, this one included."""
+    """The number of workers, including this one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,7 @@ from restate_node.types.invocations import (
 from restate_node.types.rules import queue_id_text
 
 INBOX_SEARCHED_MAX: Final = 32
-"""Places in the inbox of an object, in search of the first invocation of one queue."""
+"""How many entries of an object's inbox are searched for the first invocation of a queue."""
 
 _LEVELS: Final = ("Scope", "Level1", "Level2")
 _INBOX: Final = (Phase.DELAYED, Phase.LOCKED_OUT, Phase.IN_LINE, Phase.BACKING_OFF)

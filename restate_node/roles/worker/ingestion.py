@@ -25,11 +25,11 @@ from restate_node.types.ingestion import IngestBatch
 from restate_node.types.partitions import Partition
 
 BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of one producer in one partition."""
+"""The limit for the backlog of one producer in one partition."""
 QUEUED_RUNS_MAX: Final = 256
-"""Of one partition. Each run that waits for the invoker takes memory."""
+"""The limit for one partition. Each run that waits for the invoker takes memory."""
 TASKS_MAX: Final = 10_000
-"""Of the node. Half of the task center stays free for other clients."""
+"""The limit for the node. Half of the task center stays free for other clients."""
 ROOM_PAUSE_S: Final = 0.05
 TURN_S_MAX: Final = 1.0
 """A partition whose log is unavailable must not keep the turn."""

@@ -78,7 +78,7 @@ from restate_node.wire.service_pieces import with_values
 PAGE_BYTES_MAX: Final = 1024 * 1024
 PAGE_ROWS_MAX: Final = 256
 EXAMINED_MAX: Final = 1024
-"""Rows that one page looks at, those included that it leaves out."""
+"""The rows that one page examines, including those that it leaves out."""
 PAGE_S_MAX: Final = 0.002
 FIRST_SCAN_ROWS: Final = 2
 SCAN_ROWS_MAX: Final = 64

@@ -40,16 +40,16 @@ from restate_node.types.invocation_messages import Reading, ReadRows, Rows
 from restate_node.types.invocations import RawInvocationId, id_text
 
 MEMBERS_AT_ONCE: Final = 16
-"""Invocations between two looks at the clock: most lists need fewer of one partition."""
+"""The invocations read between two checks of the time. Most lists need fewer per partition."""
 MEMBERS_MAX: Final = 128
 """Invocations that one page looks at, each by a read of its own."""
 COST_BY_TIME: Final = 5
-"""Of a row, compared with reading by key."""
+"""The cost of reading a row by time, relative to reading it by key."""
 INVOKED_MAX: Final = 1000
 """Invocations with rows of their own among counted ones."""
 POSITION: Final = b"\x00"
-"""What `after` begins with in these pages. No key does: to a leader that has no index it means the
-beginning, and its answer says that it is not of this kind.
+"""The prefix of `after` in these pages. No key has it, so a leader without an index starts at the
+beginning, and its answer shows that it did not use the index.
 """
 _TIME_BYTES: Final = 8
 _OLDEST_FIRST: Final = Order(newest_first=False)
@@ -65,7 +65,7 @@ _STATUSES: Final = {
     Stage.READY: frozenset(["ready"]),
     Stage.INVOKED: frozenset(["ready", "running", "backing-off"]),
 }
-"""Of sys_invocation; the others are called like their stage."""
+"""The statuses in sys_invocation for these stages. Other statuses have the name of their stage."""
 
 
 def read_listed(

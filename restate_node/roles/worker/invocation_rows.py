@@ -243,7 +243,7 @@ _STORED: Final[Mapping[str, Callable[[RawInvocationId, InvocationRecord], Any]]]
 
 _ATTEMPTS: Final = frozenset(sql.SYS_INVOCATION_STATE.names) - {"partition_key", "id", "in_flight"}
 _LIVE: Final = _ATTEMPTS | {"status"}
-"""What the invoker is asked for."""
+"""The columns that need the invoker's state."""
 
 
 def status_of(record: InvocationRecord, run: InvocationRun | None) -> str:

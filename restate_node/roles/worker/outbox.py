@@ -34,7 +34,7 @@ from restate_node.types.wal import Envelope, KeepPiece, PartitionProducer, Trunc
 logger = structlog.get_logger(__name__)
 
 MESSAGES_MAX: Final = 128
-"""Sent and not committed yet."""
+"""The limit for messages that are sent and not yet committed."""
 RETRY_PAUSE_S: Final = 0.2
 ROOM_PAUSE_S: Final = 0.005
 """Between two checks whether the other log has room."""
@@ -63,7 +63,7 @@ class Outbox:
         self._next = 1
         """Number of the first message that was not sent in this term."""
         self._under_way: dict[int, bool] = {}
-        """By number, in order: is it committed?"""
+        """Whether each message in flight is committed, by its number and in order."""
         self._look.set()
 
     def sent(self) -> None:

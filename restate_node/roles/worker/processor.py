@@ -57,7 +57,7 @@ RESTART_PAUSE_S: Final = 0.25
 PARKED_PAUSE_S: Final = 2.0
 PAUSE_MAX_S: Final = 60.0
 FULL_PAUSE_MAX_S: Final = 4.0
-"""On a full disk: an operator may free space at any time, and the processor then goes on."""
+"""The longest pause on a full disk. It is short: an operator may free space at any time."""
 
 DETAILED_MODES: Final = {
     RunState.FOLLOWER: DetailedRunMode.FOLLOWER,

@@ -21,7 +21,7 @@ ROWS_MAX: Final = 512
 ROW_BYTES_MAX: Final = 1024
 KINDS: Final = (INVOCATION, DEDUP, MACHINE)
 ABSENT: Final = b""
-"""Instead of a row that the store does not have. These kinds have no empty rows."""
+"""Marks a row that the store does not have. The cached kinds of rows are never empty."""
 
 
 class RecentRows:

@@ -38,7 +38,7 @@ POLL_S: Final = 5.0
 RETRY_S: Final = 0.5
 SYNC_S_MAX: Final = 5.0
 STEP_RULES_MAX: Final = 256
-"""In one record, and between two turns of the loop."""
+"""The limit for rules in one record, and in one turn of the loop."""
 
 T = TypeVar("T")
 

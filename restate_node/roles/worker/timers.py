@@ -23,10 +23,10 @@ from restate_node.types.invocations import partition_key_of_id
 from restate_node.types.wal import FireTimer
 
 FIRST_ROWS: Final = 8
-"""Most looks find few timers that are due, and a rate limit causes a hundred looks a second."""
+"""Most scans find few due timers, and a rate limit causes a hundred scans a second."""
 ROWS_MAX: Final = 512
 STEPS_MAX: Final = 16
-"""Steps of schedules in one look. Each takes up to a millisecond."""
+"""Steps of schedules in one scan. Each takes up to a millisecond."""
 SLEEP_MAX_S: Final = 10.0
 """Wall clocks jump: look again now and then."""
 FULL_PAUSE_S: Final = 0.05

@@ -40,10 +40,10 @@ _OLDEST: Final = re.compile(
     r"min\((\w+\.)?created_at\)"
     r"|first_value\((\w+\.)?id\) ORDER BY \[(\w+\.)?created_at ASC NULLS LAST\]"
 )
-"""What the oldest of several rows answers for all of them."""
+"""Aggregates that only need the oldest row of a group."""
 _SCAN: Final = re.compile(r"TableScan: (\w+)")
 _INDIFFERENT: Final = ("min(", "max(", "count(DISTINCT ", "first_value(")
-"""Aggregates for which a row may be there once or many times."""
+"""Aggregates whose result does not depend on how often a row occurs."""
 
 
 class _Need(NamedTuple):

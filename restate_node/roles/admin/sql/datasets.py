@@ -54,7 +54,7 @@ class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
         """The first rows that the query needs, if it does not need all. Set before the query runs.
         """
         self.is_grouped_by_key = False
-        """Of those that have ended, one for each service and key is sufficient."""
+        """Whether one completed invocation for each service and key is sufficient."""
         self.is_whole = False
         """Whether the last scan returned all rows that pass, and not only the first."""
 

@@ -26,7 +26,7 @@ from restate_node.roles.admin.sql.syntax import (
 )
 
 OPERATIONS_MAX: Final = 500
-"""Different ones in a query; each is a function that DataFusion has to know."""
+"""The limit for distinct operations in a query. Each becomes a function in DataFusion."""
 
 _OPERATORS: Final = {
     "->": "json_get",

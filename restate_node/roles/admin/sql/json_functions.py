@@ -47,7 +47,7 @@ _UNION_MEMBERS: Final = (
     ("array", pa.string(), ""),
     ("object", pa.string(), ""),
 )
-"""Name, type, and what stands in the column where another member has the value."""
+"""Name, type, and the placeholder for rows whose value belongs to another member."""
 _NULL, _BOOL, _INT, _FLOAT, _STR, _ARRAY_TEXT, _OBJECT_TEXT = range(7)
 UNION: Final = pa.sparse_union(
     [pa.field(name, kind, nullable=kind == pa.null()) for name, kind, _ in _UNION_MEMBERS]

@@ -32,9 +32,9 @@ PAGES_AT_ONCE_MAX: Final = 8
 FIRST_ROWS: Final = 2
 """More than the expected share of a partition, since shares differ."""
 ROW_BYTES_MAX: Final = 256 * 1024
-"""Of rows that come in pages."""
+"""The size limit for rows that are read in pages."""
 GROWTH: Final = 4
-"""Of a partition's next page, if it had more of the rows than expected."""
+"""A partition's next page grows by this factor if it had more rows than expected."""
 
 ReadPage = Callable[[ReadRows], Awaitable[Rows]]
 """Raises RowsUnavailable. The rows have the requested columns."""
@@ -130,7 +130,7 @@ class _Part:
 
     def __init__(self, read: ReadRows) -> None:
         self.read: ReadRows | None = read
-        """None: there is nothing behind `rows`."""
+        """The next read; None if no rows follow `rows`."""
         self.rows: deque[list[Any]] = deque()
 
 

@@ -26,7 +26,7 @@ FIRST_MAX: Final = 10_000
 
 _KEY: Final = frozenset(["target_service_name", "target_service_key", "status"])
 _ANY: Final = re.compile(r"first_value\((\w+\.)?\w+\)|sum\((\w+\.)?retry_count\)")
-"""Aggregates for which one row that has ended stands for all of its key."""
+"""Aggregates for which one completed invocation represents all with its key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class First:
     count: int
     newest_first: bool
     is_filtered: bool = False
-    """So many must be left over by a filter above the scan."""
+    """Whether the number counts the rows that pass a filter above the scan."""
 
 
 def first_rows(plan: Any) -> dict[str, First]:

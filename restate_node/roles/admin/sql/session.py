@@ -22,11 +22,11 @@ from restate_node.roles.admin.sql.plan_shape import first_rows, grouped_by_key
 from restate_node.types.introspection import LISTED_TABLES, SqlTable
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Of one query: sorts, joins and groups fail beyond, scans need next to nothing."""
+"""The limit for one query. Sorts, joins and groups fail above it; scans need very little."""
 PROGRAM_BYTES: Final = 96 * 1024 * 1024
-"""What the process takes before it has any rows. They may use half of the rest."""
+"""The memory of the process without any rows. Rows may use half of the rest."""
 MORE_ROWS: Final = 8
-"""Times as many in the next try."""
+"""The factor by which the number of rows grows in the next try."""
 CATALOG: Final = "restate"
 SCHEMA: Final = "public"
 

@@ -34,16 +34,16 @@ class Restriction:
     keys: frozenset[str] | None = None
     partition_keys: frozenset[int] | None = None
     statuses: frozenset[str] | None = None
-    """Of invocations, in the words of the table."""
+    """The statuses of invocations, as the table spells them."""
     handlers: frozenset[str] | None = None
     has_failed: bool | None = None
-    """False: the others, also if they have not ended."""
+    """False selects all invocations that have not failed, including unfinished ones."""
     deployments: frozenset[str] | None = None
-    """On which invocations that have ended had begun."""
+    """The deployments to which completed invocations were pinned."""
     created: Times = Times()
     ended: Times = Times()
     columns: frozenset[str] | None = None
-    """Those that the reader looks at; None: all."""
+    """The columns that the reader uses; None means all."""
     reading: Reading = Reading.BY_KEY
     """In which order, or only counted."""
     first: int = 0

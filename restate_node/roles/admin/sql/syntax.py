@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 NESTING_MAX: Final = 100
-"""DataFusion refuses deeper queries, at half of it."""
+"""DataFusion itself refuses queries that are half as deep."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>(?:\s|--[^\n]*)+)

@@ -27,7 +27,7 @@ from restate_node.wire.journal_texts import command_type
 from restate_node.wire.service_commands import command_name
 
 EVENTS_MAX: Final = 128
-"""Of entries. OpenTelemetry's SDKs have the same limit."""
+"""The limit for events of journal entries. OpenTelemetry's SDKs have the same limit."""
 PARSED_BYTES_MAX: Final = 64 * 1024
 """Events of larger entries have no name or id, because parsing copies the value."""
 _LIFECYCLE: Final = "restate.invocation.lifecycle."

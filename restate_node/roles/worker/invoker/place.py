@@ -51,9 +51,9 @@ class AttemptPlace:
     """The first entries pin the invocation to this deployment. Before that, another attempt may use
     a newer one."""
     key: str = ""
-    """Of the object or workflow."""
+    """The key of the object or workflow."""
     trace: Headers = ()
-    """Of the caller. SDKs continue it in the spans of their handlers."""
+    """The caller's trace headers. SDKs continue the trace in the spans of their handlers."""
 
     @property
     def is_bidirectional(self) -> bool:

@@ -122,7 +122,7 @@ class InvocationRun:
         self._stored = asyncio.Event()
         self._go_on = asyncio.Event()
         self._trace: Headers | None = None
-        """Read once, for it is in the input, which may be large."""
+        """The trace headers. They are cached, because the input that has them may be large."""
         self.attempt: Attempt | None = None
         self.failures = 0
         """Attempts in a row that failed without progress."""

@@ -28,7 +28,7 @@ from restate_node.types.trace_context import TRACE_HEADERS, InvocationTrace, par
 from restate_node.wire.service_commands import input_headers
 
 HEADERS_SEARCHED_BYTES: Final = 16 * 1024
-"""Of an input, which begins with its headers."""
+"""How much of an input is searched for headers, which come first in it."""
 BEGUN_MAX: Final = 1024
 
 
