@@ -57,7 +57,7 @@ _SAME_WORDS = {
     "metadata-store": "metadata-server",
     "Replicated": "replicated",
 }
-"""Words of Restate for what has another one here. Logs are always on disks."""
+"""Values of Restate that have another name here. Logs are always on disks."""
 _DURATION_EXPECTED = "write a duration such as 100ms, 5s, 10m or PT10M"
 _SIZE_EXPECTED = "write a size such as 64KiB, 32MiB or 1GB"
 _TEXTS_EXPECTED = 'write a list such as ["a", "b"]'
