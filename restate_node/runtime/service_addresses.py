@@ -31,7 +31,7 @@ METADATA_ADDRESSES: Final = frozenset(
         "fd20:ce::254",  # Google Cloud
     )
 )
-"""Those that are not link-local anyway, as 169.254.169.254 is."""
+"""The metadata services of clouds, except link-local ones such as 169.254.169.254."""
 
 IPV4_AT_THE_END: Final = tuple(
     ip_network(text)
@@ -66,7 +66,7 @@ class ServiceUri:
     query: str = ""
     """After the path of every request, with its question mark."""
     authorization: str = ""
-    """What the credentials in the address stand for, as a header."""
+    """The credentials in the address, as the value of an Authorization header."""
 
     @property
     def secure(self) -> bool:

@@ -59,7 +59,7 @@ class EndpointAddress:
     uri: str
     http_version: HttpVersion = HttpVersion.NEGOTIATED
     assume_role_arn: str | None = None
-    """Whose permissions a function is called with; None: those of the node."""
+    """The role with which a function is called; None uses the node's own permissions."""
     unpacks_zstd: bool = False
     """A function that takes compressed requests, and may compress its responses."""
 
@@ -72,7 +72,7 @@ class RequestHead:
     path: str
     headers: Headers = ()
     key: str = ""
-    """Of the object that it is for, if there is one: a signature covers it."""
+    """The key of the called object, if there is one. The signature covers it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,7 @@ class FailureCause(Enum):
     TOO_LARGE = "too large"
     DENIED = "not allowed"
     BUSY = "busy"
-    """Asked again, it may do better."""
+    """A retry may succeed."""
     FAILED = "the function failed"
     ABORTED = "aborted"
 

@@ -11,7 +11,7 @@ import sys
 from typing import Final
 
 ENOUGH: Final = 1024 * 1024
-"""Where the system sets no limit."""
+"""The limit to use if the system sets none."""
 
 
 def raise_open_files() -> None:

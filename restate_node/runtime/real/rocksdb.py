@@ -87,7 +87,7 @@ SLOW_SCAN_S = 0.0005
 each later scan from there.
 """
 NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
-"""Of the disk, of a user, and of `ulimit -f`: each may be given more."""
+"""Errors for a full disk, a user's quota, and `ulimit -f`. An operator can raise each limit."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
 MARK_AFTER_S = 1.0
 """How long after a sync `SyncedMark` learns of it; syncs in between share one mark."""
@@ -206,7 +206,7 @@ class RocksStore:
         self._write_options = write_options(logged=options.write_ahead_log)
         self._without_log = write_options(logged=False)
         self._unlogged: _Family | None = None
-        """Has a large batch that is in memory only."""
+        """The family with a large batch that is only in memory."""
         self._database: Rdict | None = None
         self._families: dict[str, _Family] = {}
         self._threads: set[asyncio.Future[None]] = set()

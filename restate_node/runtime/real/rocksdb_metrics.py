@@ -19,7 +19,7 @@ from restate_node.types import metrics
 from restate_node.types.metric import Series
 
 _LABELS: Final = {"log-store": "log-server"}
-"""Of the directories whose databases have another name in Restate."""
+"""Labels for the directories whose databases have another name in Restate."""
 _STATISTIC: Final = re.compile(r"^rocksdb\.(\S+) .*COUNT : (\d+)(?: SUM : (\d+))?$", re.MULTILINE)
 
 

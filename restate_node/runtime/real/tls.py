@@ -34,7 +34,7 @@ class TlsPort:
     """The TLS settings of one port."""
 
     context: Callable[[], ssl.SSLContext]
-    """For a connection that begins now."""
+    """Returns the context for a new connection."""
     is_required: bool
     are_allowed: AreAllowed | None = None
     """None: clients show no certificate."""
@@ -63,7 +63,7 @@ class TlsCalls:
 
     context: Callable[[], ssl.SSLContext]
     is_required: bool
-    """Also for addresses that begin with http://."""
+    """Whether TLS is used even for addresses that begin with http://."""
     are_allowed: AreAllowed
 
     def check(self, transport: asyncio.BaseTransport) -> None:

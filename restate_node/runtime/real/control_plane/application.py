@@ -47,9 +47,9 @@ class RequestSender:
 
     path: str
     authorization: str
-    """The header, or nothing."""
+    """The Authorization header; empty if there is none."""
     is_local: bool
-    """It came on the unix socket."""
+    """Whether the request arrived on the unix socket."""
     has_tls: bool
 
 

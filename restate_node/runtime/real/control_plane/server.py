@@ -25,13 +25,13 @@ class ControlPlaneOptions:
     concurrent_calls_max: int = 100
     """Per connection."""
     message_bytes_max: int = 32 * 1024 * 1024
-    """Of a request, before and after decompression."""
+    """The size limit of a request, before and after decompression."""
     body_timeout_ms: int = 30_000
     """For a request's body to arrive."""
     idle_timeout_ms: int = 120_000
     """Before a connection without a call is closed; clients connect again by themselves."""
     first_call_timeout_ms: int = 30_000
-    """For a connection that has never made one."""
+    """The timeout for a connection that has never made a call."""
     stop_grace_ms: int = 700
     """For calls in flight when the server stops."""
 

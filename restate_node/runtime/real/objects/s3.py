@@ -353,7 +353,7 @@ class _PartSource:
     def __init__(self, pieces: Pieces) -> None:
         self._pieces = pieces
         self._left: Piece = b""
-        """A view stays good: the next piece is asked for when nothing is left of it."""
+        """The rest of a piece. It stays valid: the next is requested only when it is used up."""
         self._part = io.BytesIO()
         self.ended = False
         self.size_bytes = 0

@@ -42,7 +42,7 @@ NOT_IN_A_HEAD: Final = frozenset("\r\n\0")
 FRAMING: Final = frozenset({"connection", "content-length", "host", "transfer-encoding"})
 """Headers that are decided here."""
 CLOSED_WHILE_IDLE_S: Final = 0.25
-"""Longer than the news of a closed connection travels. What ends later has seen the request."""
+"""Longer than a close takes to arrive. A service that closes later has seen the request."""
 KEEP_ALIVE: Final = re.compile(r"timeout=([0-9]{1,9})")
 KEEP_ALIVE_MARGIN_S: Final = 1.0
 

@@ -128,13 +128,13 @@ class Http2Connection(asyncio.Protocol):
         self._opened_count = 0
         self._sending: deque[Http2Stream] = deque()
         self._blocked: dict[Http2Stream, None] = {}
-        """Have bytes and no window."""
+        """The streams that have bytes to send, but no window."""
         self._flush_is_due = False
         self._write_paused = False
         self._uncredited_bytes = 0
         self._ready: asyncio.Future[None] = self._loop.create_future()
         self._leaving = False
-        """Takes no more streams."""
+        """Whether the connection accepts no more streams."""
         self._farewell = ""
         """What the peer's GOAWAY said."""
         self._tick: asyncio.TimerHandle | None = None

@@ -34,12 +34,12 @@ from restate_node.runtime.real.http2_codes import ErrorCode, Flag, FrameType, Se
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_BYTES_MAX: Final = 16 * 1024
-"""Of any frame: the default of the standard, which this side never raises."""
+"""The size limit of any frame: the default of the standard, which this side never raises."""
 WINDOW_BYTES: Final = 65_535
 WINDOW_BYTES_MAX: Final = 2**31 - 1
 STREAM_ID_MASK: Final = 0x7FFF_FFFF
 STREAMS_MAX: Final = 2**31 - 1
-"""Until the peer says how many it takes."""
+"""The limit for streams until the peer announces its own."""
 HEADER_BYTES: Final = 9
 PING_BYTES: Final = 8
 

@@ -89,7 +89,7 @@ class Peer:
     address: EndpointAddress
     uri: ServiceUri
     proxy: ServiceUri | None = None
-    """Takes the requests in its place, and sees from their `host` whom they are for."""
+    """Receives the requests instead of the service, and routes them by their `host` header."""
 
     @property
     def next_hop(self) -> ServiceUri:

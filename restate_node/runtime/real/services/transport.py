@@ -63,9 +63,9 @@ ALPN: Final = {
 POOLS_SWEPT: Final = 64
 """Above this many addresses, pools without connections are forgotten before one is added."""
 SESSION_NAME_CHARACTERS_MAX: Final = 64
-"""Of AWS."""
+"""The limit of AWS."""
 WINDOW_BYTES_MAX: Final = 2**31 - 1
-"""Of the standard."""
+"""The limit of the HTTP/2 standard."""
 WINDOW_BYTES_MIN: Final = 2**16 - 1
 NEVER_MS: Final = 365 * 24 * 60 * 60 * 1000
 REPEATABLE: Final = frozenset({FailureCause.GOAWAY, FailureCause.RESET, FailureCause.CLOSED})

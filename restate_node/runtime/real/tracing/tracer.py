@@ -24,7 +24,7 @@ from restate_node.types.tracing_options import TracingOptions
 
 CLOSE_TIMEOUT_S: Final = 1.0
 TEXT_CHARACTERS_MAX: Final = 1024
-"""Of keys, names of steps and errors. Receivers reject a whole batch if it is too large."""
+"""The limit for keys, step names and errors. Receivers reject a whole batch if it is too large."""
 _NS_PER_MS: Final = 1_000_000
 _SCOPE: Final = InstrumentationScope("services")
 _KINDS: Final = {Step.INGRESS: api.SpanKind.SERVER, Step.START: api.SpanKind.CONSUMER}
