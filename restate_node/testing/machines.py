@@ -43,7 +43,7 @@ PORT: Final = 5122
 NAMES: Final = ("n1", "n2", "n3", "n4", "n5")
 CLUSTER_NAME: Final = "testing"
 SKEW_MS_MAX: Final = 2**62
-"""All machines have one clock, which leaps: no node may take its own for wrong."""
+"""All machines share one clock, which jumps. No node may conclude that its clock is wrong."""
 
 
 class Processes(Protocol):
