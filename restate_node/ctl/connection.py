@@ -56,7 +56,7 @@ STRAGGLER_TIMEOUT_MS = 250
 """How long the remaining nodes have for each further answer once a majority has answered."""
 ASK_AGAIN_S = 0.2
 YOUNG_S = 3
-"""How old a node becomes until it usually belongs to its cluster."""
+"""The age at which a node has usually joined its cluster."""
 NOT_PROVISIONED = (
     "the cluster appears to be not provisioned: provision it with `restatectl provision`"
 )

@@ -11,7 +11,7 @@ from typing import Final
 from restate_node.runtime.terminal import visible
 
 QUIET_REPORTS: Final = 10
-"""So many reports, a second apart, make one line for a reader that is no terminal."""
+"""Without a terminal, one line is printed for this many reports, which are a second apart."""
 
 WIDTH = 30
 _ERASE = "\r\x1b[K"

@@ -36,7 +36,7 @@ from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import IdentResponse
 
 ANSWER_TIMEOUT_MS = 1_000
-"""How long each node has to say how it is, or how the others are."""
+"""How long each node has to report its own state, or that of the others."""
 
 DIRECT_TITLE = (
     "The cluster metadata service was unavailable but the following node(s) from the address "

@@ -53,7 +53,7 @@ COLUMNS = Columns[ScheduleView](
         "RUNNING", "", lambda view: view.last_run if view.running else None, "{0.invocation_id}"
     ),
 )
-"""Only of the table. The JSON is that of the admin API."""
+"""The columns of the table only. The JSON is that of the admin API."""
 
 app = noun("Handlers that the cluster calls at certain times.")
 
