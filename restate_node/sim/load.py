@@ -46,7 +46,7 @@ class Load:
     """That a node's operator cancels, kills, pauses, resumes or purges some invocation, at each
     turn of a client."""
     limits_seed: int | None = None
-    """Of rules, and of calls in scopes. None: the run has neither."""
+    """The seed for rules and for calls in scopes. None: the run has neither."""
     has_large_values: bool = False
     """Nearly all values of handlers count as large, and are deleted soon without holders."""
 

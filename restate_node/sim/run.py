@@ -75,7 +75,7 @@ STATUS_SECONDS: Final = 1.0
 SURVEY_SECONDS: Final = 3.0
 STRAIN_SECONDS: Final = 12.0
 CALM_LOOKS: Final = 4
-"""So many looks in a row must find everything well before the watching ends early."""
+"""This many checks in a row must find the cluster healthy before the watching ends early."""
 READ_SECONDS_MAX: Final = 30.0
 WRITERS_STOP_SECONDS: Final = 1.0
 LEVELS_FATAL: Final = ("error", "critical", "exception")

@@ -101,7 +101,7 @@ _MODES: Final = (
 BEYOND_PROBABILITY: Final = 0.05
 QUIET_SECONDS: Final = 42.0
 MANY_PARTITIONS: Final = 24
-"""As a cluster has by default. They cost twice the time of a run."""
+"""The default of a real cluster. This many partitions double the time of a run."""
 MANY_PARTITIONS_PROBABILITY: Final = 0.06
 
 

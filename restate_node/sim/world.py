@@ -113,13 +113,13 @@ class Host:
     wanted: bool = False
     """A process should run here."""
     excuses: int = 0
-    """So many reasons explain its errors and ends: a disk that was told to fail, an operator."""
+    """The number of reasons for its errors and exits: an injected disk fault, an operator."""
     has_lost_store: bool = False
     """Its log server's database is gone: it may never serve again, and it must say so and end."""
     life: NodeLife | None = None
     incarnation: Incarnation | None = None
     node: Node | None = None
-    """Of that incarnation, ready or not."""
+    """The node of that incarnation, ready or not."""
 
 
 OnLife = Callable[[NodeLife], None]

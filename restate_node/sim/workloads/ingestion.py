@@ -24,7 +24,7 @@ from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 PROBABILITY: Final = 0.3
-"""That a run with invocations has producers."""
+"""The probability that a run with invocations has producers."""
 ANONYMOUS_PROBABILITY: Final = 0.2
 PAUSE_SECONDS: Final = 0.5
 PRODUCER_HEADER: Final = "producer"

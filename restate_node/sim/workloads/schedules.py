@@ -19,7 +19,7 @@ from restate_node.types.schedule_documents import NewSchedule
 from restate_node.types.schedules import CatchUp, Overlap, utc_of
 
 PROBABILITY: Final = 0.3
-"""That a run with invocations has schedules."""
+"""The probability that a run with invocations has schedules."""
 PAUSE_SECONDS: Final = 0.7
 POLICIES: Final[tuple[tuple[Overlap, CatchUp], ...]] = (
     ("allow", "all"),
