@@ -32,7 +32,7 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 logger = structlog.get_logger(__name__)
 
 PENDING_BYTES_MAX: Final = 1024 * 1024
-"""Of one partition. Above it, the consumer stops fetching that partition."""
+"""The limit for one partition. Above it, the consumer stops fetching that partition."""
 RECORDS_PER_TURN_MAX: Final = 500
 IDLE_PAUSE_S: Final = 0.02
 METADATA_TIMEOUT_S: Final = 15.0
@@ -46,7 +46,7 @@ class Subscription:
     """What to consume."""
 
     properties: Mapping[str, str]
-    """Of librdkafka."""
+    """The configuration properties of librdkafka."""
     routes: Mapping[str, Route]
     """By topic."""
     scope: str | None

@@ -18,7 +18,7 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 
 RECORD_KEY: Final = "{key}"
 TEXT_BYTES_MAX: Final = 32 * 1024
-"""Of key and headers. A node accepts this much, however many headers there are."""
+"""The limit for key and headers. A node accepts this much, however many headers there are."""
 _ROUTE: Final = re.compile(r"([a-zA-Z0-9._-]+)=([^/]+)/(?:(.+)/)?([^/]+)")
 
 
