@@ -189,7 +189,7 @@ class BifrostOptions:
     append_retry_max_interval_ms: Annotated[int, duration("Longest pause of a retry.")] = SECOND_MS
     record_cache_memory_size_bytes: Annotated[
         int, size("Memory for records that readers may need soon. 0 disables it.", minimum=0)
-    ] = 250 * MEBIBYTE
+    ] = 64 * MEBIBYTE
     record_size_limit_bytes: Annotated[
         int, size("Largest record; more than 128MiB counts as 128MiB.", follows=_MESSAGES)
     ] = 32 * MEBIBYTE
