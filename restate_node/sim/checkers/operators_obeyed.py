@@ -1,6 +1,6 @@
 """P13: an answer to an operator is true. A killed invocation has ended as killed, and a paused one
-has stopped. An ended invocation can be restarted, unless it was purged. An invocation is killed or
-cancelled only if an operator requested that for it or for one of its callers.
+has stopped. An ended invocation can be restarted, unless it was purged or never began. An
+invocation is killed or cancelled only if an operator requested that for it or for a caller of it.
 """
 
 from __future__ import annotations
@@ -76,10 +76,13 @@ def _not_made_again(history: History) -> Iterator[str]:
     for event in history.of(StageReached):
         if event.stage == COMPLETED:
             ended.setdefault(event.invocation, event.at)
+    begun = {event.invocation for event in history.of(StageReached) if event.stage == "INVOKED"}
     orders = orders_in(history)
     for said in history.of(ControlSaid):
         order = ordered[said.order]
         if order.control != AGAIN or said.status == DONE:
+            continue
+        if said.status == "NOT_FOUND" and order.invocation not in begun:
             continue
         is_late = said.at > ended[order.invocation] + JOURNAL_KEPT_SECONDS - SKEW_SECONDS
         if said.status == "JOURNAL_MISSING" and is_late:
