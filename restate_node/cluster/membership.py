@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final, assert_never
 
 import msgspec
@@ -45,6 +46,7 @@ logger = structlog.get_logger(__name__)
 
 ANNOUNCEMENT_DELAY_S: Final = 0.005
 ASK_TIMEOUT_S: Final = 1.0
+CLOCKS_TIMEOUT_S: Final = 3.0
 
 
 class Membership:
@@ -73,6 +75,7 @@ class Membership:
         self._detector = FailureDetector(me, clock.unix_ms(), options, rng, now)
         self._announcement: asyncio.TimerHandle | None = None
         self._clocks = ClockSkews(options)
+        self._heard = asyncio.Event()
         self.clock: Clock = ClusterClock(clock, self._clocks)
         """The clock for times that other nodes read. Gossip uses this node's own clock."""
         self.states: Watch[Mapping[PlainNodeId, NodeLiveness]] = Watch(self._detector.states())
@@ -84,6 +87,18 @@ class Membership:
         self._fabric.router.on(Gossip, self._on_gossip)
         self._fabric.router.on(AskGossip, self._on_ask)
         tasks.spawn(TaskKind.MEMBERSHIP, "membership", self._run())
+
+    async def compare_clocks(self) -> None:
+        """Wait until `clock` has the time of the cluster, or until the timeout. A node that starts
+        with a wrong clock would otherwise fire timers early.
+        """
+        nodes = self._nodes.value
+        others = [node.id for node in nodes.members() if node.id != self._me.id] if nodes else []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOCKS_TIMEOUT_S):
+                while not self._clocks.is_settled(others):
+                    self._heard.clear()
+                    await self._heard.wait()
 
     # ------------------------------------------------------------ what roles say
 
@@ -175,6 +190,7 @@ class Membership:
         node = gossip.sender.node.id
         if node in self.states.value and self._clocks.heard(node, gossip.sent_at_ms, unix_ms, now):
             self._log_skew(node)
+        self._heard.set()
 
     def _follow_members(self) -> None:
         if self._nodes.revision == self._nodes_revision:

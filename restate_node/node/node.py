@@ -197,6 +197,7 @@ class Node:
         self.calls = PartitionCalls(self.cache, membership, self.fabric)
         self.calls.start(self.tasks)
         await self._start_log_server()
+        await membership.compare_clocks()
         bifrost = self.bifrost = self._start_bifrost(membership)
         self._start_repairs(membership, bifrost)
         self._start_worker(me, membership, bifrost)

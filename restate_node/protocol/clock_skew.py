@@ -77,6 +77,10 @@ class ClockSkews:
             for known in (self._highest, self._origins, self._reported):
                 known.pop(node, None)
 
+    def is_settled(self, others: Iterable[PlainNodeId]) -> bool:
+        """Most of the compared clocks agree, or no clock of these nodes is left to compare."""
+        return self._agreed is not None or self._origins.keys() >= set(others)
+
     def cluster_ms(self, unix_ms: int, now: float) -> int:
         """The wall time of the cluster. It is that of this node, unless more than half of all
         clocks agree on another one.

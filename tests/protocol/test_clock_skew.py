@@ -102,3 +102,24 @@ def test_former_members_have_no_say() -> None:
     skews.keep_only([PlainNodeId(1), PlainNodeId(2)])
     hear(skews, PEER, 5000, 0.1)
     assert skews.cluster_ms(NOON_MS + 100, 0.1) == NOON_MS + 100
+
+
+@pytest.mark.parametrize(
+    ("own_ahead_ms", "heard", "others", "is_settled"),
+    [
+        (0, [], [], True),
+        (0, [], [2, 3], False),
+        (0, [2], [2, 3], True),
+        (3_600_000, [2], [2, 3], False),
+        (3_600_000, [2, 3], [2, 3], True),
+        (3_600_000, [2], [2], True),
+    ],
+)
+def test_when_a_starting_node_knows_the_time(
+    own_ahead_ms: int, heard: list[int], others: list[int], is_settled: bool
+) -> None:
+    """Goal: a node waits only while another clock could correct its own. Method: a table."""
+    skews = ClockSkews(GossipOptions())
+    for node in heard:
+        hear(skews, node, 0, 1.0, own_ahead_ms)
+    assert skews.is_settled(map(PlainNodeId, others)) is is_settled
