@@ -15,6 +15,7 @@ Cancelling `run` steps down, flushes within `CLOSE_TIMEOUT_S`, and closes.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final, cast
 
 import structlog
@@ -240,7 +241,8 @@ class PartitionProcessor:
                 durable_lsn=store.durable,
                 reason=str(error) or "it takes too long",
             )
-        await store.close()
+        with suppress(StoreError):  # It would replace a cancellation. The log has the records.
+            await store.close()
 
     def _pause_after(self, cause: BaseException) -> float:
         if isinstance(cause, TrimGapEncountered):

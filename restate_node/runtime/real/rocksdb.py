@@ -418,6 +418,7 @@ class RocksStore:
         running = asyncio.ensure_future(asyncio.to_thread(work))
         self._threads.add(running)
         running.add_done_callback(self._threads.discard)
+        running.add_done_callback(_forget)
         return running
 
     def _sync_log(self) -> None:
@@ -544,7 +545,7 @@ class RocksStore:
 
 
 def _forget(synced: asyncio.Future[None]) -> None:
-    """Ignore the result of a sync. The store reports a failure to its next caller."""
+    """Ignore the result of a sync or a thread. The store reports a failure to its next caller."""
     if not synced.cancelled():
         synced.exception()
 

@@ -9,7 +9,8 @@ import structlog
 from worker_world import P0, Worker, World, run
 
 from restate_node.protocol.partition import tables
-from restate_node.roles.worker.partition_store import store_path
+from restate_node.roles.worker.partition_store import PartitionStore, store_path
+from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.medium import DiskFaults
 from restate_node.types.data_format import Format, NewerFormat
 from restate_node.types.fabric import RpcFailure
@@ -201,6 +202,26 @@ def test_a_damaged_record_stops_this_partition_only(bad: bytes) -> None:
         assert one.hash() == world.expected_hash()
 
     run(main, options=WorkerOptions(command_batch_records_max=1))
+
+
+def test_a_processor_stops_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a cancelled processor does not start again. Method: closing its store fails."""
+    close = PartitionStore.close
+
+    async def failing_close(store: PartitionStore) -> None:
+        await close(store)
+        raise StoreFull("no space left")
+
+    async def main(world: World) -> None:
+        (one,) = await world.add_workers(1)
+        await world.elect(one)
+        monkeypatch.setattr(PartitionStore, "close", failing_close)
+        (task,) = (t for t in asyncio.all_tasks() if t.get_name() == "processor of partition 0")
+        task.cancel()
+        await asyncio.wait([task], timeout=60)
+        assert task.cancelled()
+
+    run(main)
 
 
 def test_a_store_ahead_of_the_log_is_parked() -> None:
