@@ -9,7 +9,8 @@ or before it publishes a snapshot. After the first, the node also reads slowly f
 
 A schedule made in advance hits these milliseconds only once in hundreds of runs. The faults are
 legal: a process may stop anywhere, and any of its tasks may be slow. So ordinary runs have outdated
-announcements in their logs, and test the fencing by epochs.
+announcements in their logs, and test the fencing by epochs. Downloads of snapshots are rare, too,
+so an ambush also ends some of them early.
 
 Driven by the run, during the faults. Its random numbers are a stream of their own.
 """
@@ -22,18 +23,24 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from restate_node.bifrost.reader import LogReader
+from restate_node.protocol.gossip.peer import BUSY_FACTOR
 from restate_node.protocol.leadership import Leadership
 from restate_node.runtime.simulated.hosts import current_incarnation
-from restate_node.runtime.simulated.objects import SimObjects
+from restate_node.runtime.simulated.objects import SimBucket, SimObjects
 from restate_node.runtime.simulated.substitution import Original, Substitution, around
 from restate_node.sim.bucket_watch import LATEST
 from restate_node.sim.history import FaultBegan, FaultEnded
 from restate_node.sim.recorder import Recorder
+from restate_node.types.options import GossipOptions
 
 AMBUSH_PROBABILITY: Final = 0.25
 AMBUSHES_MAX: Final = 3
-FROZEN_SECONDS: Final = (1.5, 3.0)
-"""Long enough for the others to notice, and to elect another leader."""
+_GOSSIP: Final = GossipOptions()
+DEAD_AFTER_SECONDS: Final = (
+    BUSY_FACTOR * _GOSSIP.failure_threshold * _GOSSIP.tick_interval_ms / 1000
+)
+FROZEN_SECONDS: Final = (DEAD_AFTER_SECONDS + 0.5, DEAD_AFTER_SECONDS + 2.0)
+"""Long enough for the others to elect another leader, although the connections stay open."""
 SLOW_READS_SECONDS: Final = 2.0
 
 
@@ -61,7 +68,7 @@ class Ambush:
         self._recorder = recorder
         self._rng = rng
         self._later = later
-        self._claims_left = self._puts_left = AMBUSHES_MAX
+        self._claims_left = self._puts_left = self._downloads_left = AMBUSHES_MAX
         self._slow_until: dict[str, float] = {}
 
     def substitutions(self) -> list[Substitution]:
@@ -70,6 +77,7 @@ class Ambush:
             around(Leadership, "claimed", self._watch_claims),
             around(LogReader, "next", self._slow_reads),
             around(SimObjects, "put", self._watch_puts),
+            around(SimBucket, "short_at", self._watch_downloads),
         ]
 
     def _watch_claims(self, inner: Original, leadership: Leadership, epoch: Any) -> Any:
@@ -88,6 +96,12 @@ class Ambush:
             self._puts_left -= 1
             self._freeze(host)
         return await inner(objects, key, content, condition)
+
+    def _watch_downloads(self, inner: Original, bucket: SimBucket, size_bytes: int) -> int | None:
+        if size_bytes and self._strikes(self._downloads_left):
+            self._downloads_left -= 1
+            return self._rng.randrange(size_bytes)
+        return inner(bucket, size_bytes)
 
     def _strikes(self, left: int) -> bool:
         return self.armed and left > 0 and self._rng.random() < AMBUSH_PROBABILITY
