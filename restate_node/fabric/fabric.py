@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
@@ -19,7 +20,7 @@ import msgspec
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.incoming import IncomingConnection
 from restate_node.fabric.loopback import Loopback
-from restate_node.fabric.outgoing import OPENING_TIMEOUT_S, OnReply
+from restate_node.fabric.outgoing import OPENING_TIMEOUT_S, OnReply, PendingCall
 from restate_node.fabric.pool import LinkPool
 from restate_node.fabric.router import Router
 from restate_node.protocol.secret_proofs import Accepting
@@ -77,19 +78,7 @@ class Fabric:
         Cancellation-safe: a late reply is dropped, but the request may have been executed.
         """
         answered: asyncio.Future[ReplyType] = self._loop.create_future()
-
-        def resolve(reply: msgspec.Struct | RpcFailure) -> None:
-            if answered.done():
-                return
-            if isinstance(reply, RpcFailure):
-                answered.set_exception(reply)
-            elif isinstance(reply, reply_type):
-                answered.set_result(reply)
-            else:
-                text = f"answered with {type(reply).__name__} instead of {reply_type.__name__}"
-                answered.set_exception(RpcFailure(RpcCode.MALFORMED, text))
-
-        self.submit(target, request, resolve, timeout_s=timeout_s)
+        self.submit(target, request, partial(_resolve, answered, reply_type), timeout_s=timeout_s)
         return await answered
 
     def submit(
@@ -105,18 +94,18 @@ class Fabric:
         """
         deadline = self._loop.time() + timeout_s
         me = self._directory.identity().node
-        if me is not None and not isinstance(target, str) and _plain(target) == me.id:
-            if isinstance(target, GenerationalNodeId) and target != me:
-                failure = RpcFailure(RpcCode.UNKNOWN_NODE, f"{target} has been replaced by {me}")
-                self._loopback.fail(on_reply, failure)
-            else:
-                self._loopback.submit(me, request, on_reply, deadline)
-            return
-        lane = rpc_catalog.method_of(request).lane
         if isinstance(target, GenerationalNodeId):
-            self._pool.submit(target.id, lane, request, on_reply, deadline, target.generation)
+            destination, generation = target.id, target.generation
         else:
-            self._pool.submit(target, lane, request, on_reply, deadline)
+            destination, generation = target, None
+        if me is None or destination != me.id:
+            call = PendingCall(rpc_catalog.method_of(request), on_reply, deadline, generation)
+            self._pool.submit(destination, request, call)
+        elif generation is None or generation == me.generation:
+            self._loopback.submit(me, request, on_reply, deadline)
+        else:
+            failure = RpcFailure(RpcCode.UNKNOWN_NODE, f"{target} has been replaced by {me}")
+            self._loopback.fail(on_reply, failure)
 
     async def resolve(self, address: str) -> tuple[str, ...]:
         """All addresses that a name resolves to now. Raises Unreachable for an unknown name."""
@@ -171,5 +160,17 @@ class Fabric:
         self._incoming.pop(incoming, None)
 
 
-def _plain(target: GenerationalNodeId | PlainNodeId) -> PlainNodeId:
-    return target.id if isinstance(target, GenerationalNodeId) else target
+def _resolve(
+    answered: asyncio.Future[ReplyType],
+    expected: type[ReplyType],
+    reply: msgspec.Struct | RpcFailure,
+) -> None:
+    if answered.done():
+        return
+    if isinstance(reply, expected):
+        answered.set_result(reply)
+    elif isinstance(reply, RpcFailure):
+        answered.set_exception(reply)
+    else:
+        text = f"answered with {type(reply).__name__} instead of {expected.__name__}"
+        answered.set_exception(RpcFailure(RpcCode.MALFORMED, text))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -25,6 +26,7 @@ from restate_node.types.fabric import Hello, Peer, Proof, Refused, RpcCode, RpcF
 from restate_node.types.metadata import MetadataVersions
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (
+    CODE_OK,
     REASON_BYTES_MAX,
     Frame,
     FrameKind,
@@ -137,7 +139,7 @@ class IncomingConnection:
             logger.warning("malformed request", peer=str(peer), error=str(error))
             self._reply(rpc_id, RpcFailure(RpcCode.MALFORMED, str(error)))
             return
-        self._router.dispatch(peer, request, lambda reply: self._reply(rpc_id, reply))
+        self._router.dispatch(peer, request, partial(self._reply, rpc_id))
 
     def _reply(self, rpc_id: int, reply: msgspec.Struct | RpcFailure | None) -> None:
         if rpc_id == 0 or reply is None or self._closed:
@@ -158,7 +160,7 @@ class IncomingConnection:
             self._my_versions, self._my_versions_bytes = versions, encode_versions(versions)
         if not isinstance(reply, RpcFailure):
             payload = rpc_catalog.encode(reply)
-            frame = encode_reply(rpc_id, RpcCode.OK, self._my_versions_bytes, payload)
+            frame = encode_reply(rpc_id, CODE_OK, self._my_versions_bytes, payload)
             if len(frame) <= FRAME_BYTES_MAX:
                 return frame
             text = f"an answer of {len(payload)} bytes is above {FRAME_BYTES_MAX}: ask for less"

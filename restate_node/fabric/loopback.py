@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -29,8 +28,7 @@ LOCAL_CALLS_MAX: Final = 65_536
 ADDRESS: Final = "myself"
 
 
-@dataclass(slots=True, eq=False)
-class _LocalCall:
+class _LocalCall(msgspec.Struct, eq=False):
     """A call. It ends exactly once."""
 
     request: msgspec.Struct
@@ -59,24 +57,24 @@ class Loopback:
         call = _LocalCall(request, on_reply, deadline)
         self._pending[call] = None
         reply = partial(self.answered, call)
-        self._enqueue(lambda: self._router.dispatch(Peer(me, ADDRESS), request, reply))
+        self._enqueue(partial(self._router.dispatch, Peer(me, ADDRESS), request, reply))
         if self._sweep is None:
             self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
 
     def notify(self, me: GenerationalNodeId, message: msgspec.Struct) -> None:
         """Deliver a one-way message, in order with the calls."""
-        self._enqueue(lambda: self._router.dispatch(Peer(me, ADDRESS), message, lambda _: None))
+        self._enqueue(partial(self._router.dispatch, Peer(me, ADDRESS), message, lambda _: None))
 
     def fail(self, on_reply: OnReply, failure: RpcFailure) -> None:
         """Fail a call without delivering its request."""
-        self._enqueue(lambda: on_reply(failure))
+        self._enqueue(partial(on_reply, failure))
 
     def answered(self, call: _LocalCall, result: msgspec.Struct | RpcFailure | None) -> None:
         """A handler has replied. A second reply, or one after the deadline, is dropped."""
         if result is None or call not in self._pending:
             return
         del self._pending[call]
-        self._enqueue(lambda: call.on_reply(result))
+        self._enqueue(partial(call.on_reply, result))
 
     def _enqueue(self, delivery: Callable[[], None]) -> None:
         self._queue.append(delivery)
@@ -88,13 +86,11 @@ class Loopback:
         """Deliver the requests that were queued at the start of the turn. Their effects follow in
         the next turn.
         """
-        queue, self._queue = self._queue, deque()
+        queue = self._queue
         try:
-            while queue:
+            for _ in range(len(queue)):
                 queue.popleft()()
         finally:
-            queue.extend(self._queue)
-            self._queue = queue
             self._scheduled = bool(queue)
             if queue:
                 self._loop.call_soon(self._drain)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -26,6 +25,8 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.metadata import MetadataVersions
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (
+    CODE_OK,
+    Frame,
     FrameKind,
     MalformedFrame,
     decode_frame,
@@ -47,13 +48,13 @@ BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 OnReply = Callable[["msgspec.Struct | RpcFailure"], None]
 
 
-@dataclass(slots=True)
-class PendingCall:
-    """A request without a reply."""
+class PendingCall(msgspec.Struct, frozen=True):
+    """A call without a reply. With `generation`, only that generation of the node may get it."""
 
     method: rpc_catalog.Method
     on_reply: OnReply
     deadline: float
+    generation: int | None
 
 
 class OutgoingConnection:
@@ -84,10 +85,7 @@ class OutgoingConnection:
         self._sweep: asyncio.TimerHandle | None = None
         self._closed_because: str | None = None
         self.peer: Peer | None = None
-
-    @property
-    def is_open(self) -> bool:
-        return self.peer is not None and self._closed_because is None
+        self.is_open = False
 
     async def open(
         self, transport: Transport, address: str, lane: Swimlane, timeout_s: float
@@ -100,6 +98,7 @@ class OutgoingConnection:
                 self._proofs = Connecting(self._secret, self._rng, greeting)
                 self._connection.send(encode_handshake(self._proofs.first()))
                 self.peer = await self._welcomed
+                self.is_open = self._closed_because is None
         except Unreachable as error:
             raise RpcFailure(RpcCode.UNREACHABLE, f"{address}: {error}") from None
         except TimeoutError:
@@ -108,26 +107,24 @@ class OutgoingConnection:
             if self.peer is None:
                 self.close("handshake failed")
 
-    def submit(self, request: msgspec.Struct, on_reply: OnReply, deadline: float) -> None:
+    def submit(self, request: msgspec.Struct, call: PendingCall) -> None:
         """Send a request. `on_reply` is called exactly once, after this method has returned."""
-        method = rpc_catalog.method_of(request)
         rpc_id = self._next_rpc_id
-        frame = encode_call(rpc_id, method.number, self._versions(), self._encoding.encode(request))
-        refusal = self._refusal(len(frame))
+        frame = self._frame(rpc_id, call.method, request)
+        refusal = self._refusal(len(frame), call.generation)
         if refusal is not None:
-            self._loop.call_soon(on_reply, refusal)
+            self._loop.call_soon(call.on_reply, refusal)
             return
         assert self._connection is not None
         self._next_rpc_id += 1
-        self._pending[rpc_id] = PendingCall(method, on_reply, deadline)
+        self._pending[rpc_id] = call
         self._connection.send(frame)
         if self._sweep is None:
             self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
 
     def notify(self, message: msgspec.Struct) -> None:
         """Send a one-way message. It is lost if the connection is."""
-        number = rpc_catalog.method_of(message).number
-        frame = encode_call(0, number, self._versions(), self._encoding.encode(message))
+        frame = self._frame(0, rpc_catalog.method_of(message), message)
         if self._connection is not None and self._refusal(len(frame)) is None:
             self._connection.send(frame)
 
@@ -142,15 +139,19 @@ class OutgoingConnection:
             for frame in frames:
                 if self._closed_because is not None:
                     return
-                if not self._welcomed.done():
-                    self._greeted(frame)
+                if self._welcomed.done():
+                    self._answered(decode_frame(frame))
                 else:
-                    self._answered(frame)
+                    self._greeted(frame)
         except MalformedFrame as error:
             self.close(f"malformed frame: {error}")
 
-    def _refusal(self, frame_bytes: int) -> RpcFailure | None:
+    def _refusal(self, frame_bytes: int, generation: int | None = None) -> RpcFailure | None:
         """The failure for a frame that cannot be sent. The peer has executed nothing."""
+        node = None if self.peer is None else self.peer.node
+        if generation is not None and (node is None or node.generation != generation):
+            text = f"generation {generation} has been replaced by {node}"
+            return RpcFailure(RpcCode.UNKNOWN_NODE, text)
         if not self.is_open or self._connection is None:
             reason = self._closed_because or "not connected"
             return RpcFailure(RpcCode.UNREACHABLE, f"{self.peer}: {reason}")
@@ -161,13 +162,14 @@ class OutgoingConnection:
             return RpcFailure(RpcCode.OVERLOADED, f"{self.peer} does not keep up")
         return None
 
-    def _versions(self) -> bytes:
-        """This node's metadata versions, encoded once for each change."""
+    def _frame(self, rpc_id: int, method: rpc_catalog.Method, message: msgspec.Struct) -> bytes:
+        """The frame of a call. This node's metadata versions are encoded once for each change."""
         versions = self._directory.versions()
         if versions is not self._my_versions:
             self._my_versions = versions
             self._my_versions_bytes = encode_versions(versions)
-        return self._my_versions_bytes
+        payload = self._encoding.encode(message)
+        return encode_call(rpc_id, method.number, self._my_versions_bytes, payload)
 
     def _greeted(self, frame: bytes) -> None:
         message = decode_handshake(frame)
@@ -190,8 +192,7 @@ class OutgoingConnection:
             reason = "unexpected Hello from the peer"
         self._welcomed.set_exception(RpcFailure(RpcCode.REFUSED, reason))
 
-    def _answered(self, raw: bytes) -> None:
-        frame = decode_frame(raw)
+    def _answered(self, frame: Frame) -> None:
         if frame.kind != FrameKind.REPLY:
             raise MalformedFrame("request received on an outgoing connection")
         if frame.versions != self._peer_versions and self.peer is not None:
@@ -218,7 +219,7 @@ class OutgoingConnection:
     def connection_lost(self, reason: str) -> None:
         if self._closed_because is not None:
             return
-        self._closed_because = reason
+        self._closed_because, self.is_open = reason, False
         if self._sweep is not None:
             self._sweep.cancel()
             self._sweep = None
@@ -234,7 +235,7 @@ class OutgoingConnection:
 def _decode_reply(
     method: rpc_catalog.Method, code: int, payload: memoryview
 ) -> msgspec.Struct | RpcFailure:
-    if code != RpcCode.OK:
+    if code != CODE_OK:
         known = code in RpcCode.__members__.values()
         return RpcFailure(
             RpcCode(code) if known else RpcCode.FAILED, str(payload, "utf-8", "replace")

@@ -20,13 +20,13 @@ from typing import Final
 import msgspec
 
 from restate_node.fabric.directory import Directory
-from restate_node.fabric.outgoing import SWEEP_INTERVAL_S, OnReply, OutgoingConnection
+from restate_node.fabric.outgoing import SWEEP_INTERVAL_S, OnReply, OutgoingConnection, PendingCall
 from restate_node.runtime.ports import Transport
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.fabric import RpcCode, RpcFailure, Swimlane
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.ids import PlainNodeId
 from restate_node.wire import rpc_catalog
 
 WAITING_CALLS_MAX: Final = 4096
@@ -36,12 +36,7 @@ Destination = PlainNodeId | str
 """A member by id, or any node by address."""
 
 
-@dataclass(slots=True)
-class _WaitingCall:
-    request: msgspec.Struct
-    on_reply: OnReply
-    deadline: float
-    generation: int | None
+_WaitingCall = tuple[msgspec.Struct, PendingCall]
 
 
 @dataclass(slots=True)
@@ -78,24 +73,15 @@ class LinkPool:
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
 
-    def submit(
-        self,
-        destination: Destination,
-        lane: Swimlane,
-        request: msgspec.Struct,
-        on_reply: OnReply,
-        deadline: float,
-        generation: int | None = None,
-    ) -> None:
-        """Send a request. The loop calls `on_reply` exactly once, after this method has returned.
-        With `generation`, only that generation of the node gets the request.
-        """
+    def submit(self, destination: Destination, request: msgspec.Struct, call: PendingCall) -> None:
+        """Send a request. The loop calls `on_reply` exactly once, after this method returns."""
+        lane, on_reply = call.method.lane, call.on_reply
         if self._closed:
             self._fail(on_reply, RpcFailure(RpcCode.UNREACHABLE, "the node is stopping"))
             return
         link = self._links[destination, lane]
         if link.connection is not None and link.connection.is_open:
-            self._send(link.connection, _WaitingCall(request, on_reply, deadline, generation))
+            link.connection.submit(request, call)
         elif link.connecting and len(link.waiting) >= WAITING_CALLS_MAX:
             self._fail(
                 on_reply, RpcFailure(RpcCode.OVERLOADED, f"{_text(destination)} is connecting")
@@ -104,7 +90,7 @@ class LinkPool:
             assert link.last_failure is not None
             self._fail(on_reply, link.last_failure)
         else:
-            link.waiting.append(_WaitingCall(request, on_reply, deadline, generation))
+            link.waiting.append((request, call))
             self._connect(destination, lane, link)
             if link.sweep is None:
                 link.sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
@@ -171,18 +157,18 @@ class LinkPool:
             result.close("the node is stopping")
         if isinstance(result, RpcFailure):
             self._back_off(link, result)
-            for call in waiting:
+            for _, call in waiting:
                 self._fail(call.on_reply, result)
         else:
             link.connection, link.failures = result, 0
-            for call in waiting:
-                self._send(result, call)
+            for request, call in waiting:
+                result.submit(request, call)
 
     def _expire(self, link: _Link) -> None:
         """Fail the waiting calls whose deadline has passed. They were never sent."""
         now = self._loop.time()
-        expired = [call for call in link.waiting if call.deadline <= now]
-        link.waiting = [call for call in link.waiting if call.deadline > now]
+        expired = [call for _, call in link.waiting if call.deadline <= now]
+        link.waiting = [(request, call) for request, call in link.waiting if call.deadline > now]
         for call in expired:
             self._fail(call.on_reply, RpcFailure(RpcCode.UNREACHABLE, "no connection in time"))
         link.sweep = None
@@ -213,21 +199,9 @@ class LinkPool:
         link.failures += 1
         link.last_failure = failure
 
-    def _send(self, connection: OutgoingConnection, call: _WaitingCall) -> None:
-        node = connection.peer.node if connection.peer is not None else None
-        if call.generation is not None and _another_life(node, call.generation):
-            text = f"generation {call.generation} has been replaced by {node}"
-            self._fail(call.on_reply, RpcFailure(RpcCode.UNKNOWN_NODE, text))
-        else:
-            connection.submit(call.request, call.on_reply, call.deadline)
-
     def _fail(self, on_reply: OnReply, failure: RpcFailure) -> None:
         """Each caller gets a copy: a shared exception would collect all their tracebacks."""
         self._loop.call_soon(on_reply, RpcFailure(failure.code, failure.message))
-
-
-def _another_life(node: GenerationalNodeId | None, generation: int) -> bool:
-    return node is None or node.generation != generation
 
 
 def _text(destination: Destination) -> str:

@@ -9,8 +9,7 @@ With a cluster secret, `protocol.secret_proofs` puts two proofs before that.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from enum import Enum, IntEnum
+from enum import IntEnum
 
 import msgspec
 
@@ -22,7 +21,7 @@ PROTOCOL_VERSION_MIN = 1
 """The oldest version that this release supports."""
 
 
-class Swimlane(Enum):
+class Swimlane(IntEnum):
     """Classes of traffic. Each has its own connection, so that gossip never waits behind a
     megabyte.
     """
@@ -71,8 +70,7 @@ class Proof(msgspec.Struct, frozen=True, tag=4, array_like=True):
     code: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Peer:
+class Peer(msgspec.Struct, frozen=True):
     """The node at the other end of a connection. `node` is None if it has not joined yet."""
 
     node: GenerationalNodeId | None

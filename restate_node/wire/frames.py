@@ -12,17 +12,17 @@ frame can be routed, and its versions compared with those before, without touchi
 from __future__ import annotations
 
 import struct
-from enum import IntEnum
-from typing import NamedTuple
+from typing import Final
 
 import msgspec
 
-from restate_node.types.fabric import Hello, Proof, Refused, Welcome
+from restate_node.types.fabric import Hello, Proof, Refused, RpcCode, Welcome
 from restate_node.types.metadata import MetadataVersions
 
 _HEADER = struct.Struct("<BQH16s")
 _VERSIONS = struct.Struct("<4I")
 HEADER_BYTES = _HEADER.size
+CODE_OK = int(RpcCode.OK)
 REASON_BYTES_MAX = 2048
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -33,15 +33,17 @@ class MalformedFrame(ValueError):
     """The bytes are not a valid frame. The connection must be closed."""
 
 
-class FrameKind(IntEnum):
-    CALL = 1
-    REPLY = 2
+class FrameKind:
+    """The first byte of a frame. These are plain numbers, because every frame reads several."""
+
+    CALL: Final = 1
+    REPLY: Final = 2
 
 
-class Frame(NamedTuple):
+class Frame(msgspec.Struct, frozen=True):
     """A decoded header; `code` is a method for a call and an RpcCode for a reply."""
 
-    kind: FrameKind
+    kind: int
     rpc_id: int
     code: int
     versions: bytes

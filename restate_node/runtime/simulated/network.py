@@ -125,7 +125,7 @@ class SimNetwork:
         self.links.cut(source, target, lane)
         if both_ways:
             self.links.cut(target, source, lane)
-        self._cuts_changed(f"cut {source} {'<->' if both_ways else '->'} {target} {lane}")
+        self._cuts_changed(f"cut {source} {'<->' if both_ways else '->'} {target} {lane!r}")
 
     def mend(
         self, source: str, target: str, lane: Swimlane | None = None, *, both_ways: bool = True
@@ -134,7 +134,7 @@ class SimNetwork:
         self.links.mend(source, target, lane)
         if both_ways:
             self.links.mend(target, source, lane)
-        self.context.trace(f"mend {source} {'<->' if both_ways else '->'} {target} {lane}")
+        self.context.trace(f"mend {source} {'<->' if both_ways else '->'} {target} {lane!r}")
 
     def partition(self, groups: Sequence[Sequence[str]]) -> None:
         """Hosts of different groups do not reach each other; earlier cuts stay."""
