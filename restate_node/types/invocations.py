@@ -16,7 +16,7 @@ from typing import Final, NewType, TypeAlias
 import msgspec
 
 from restate_node.types.targets import Target
-from restate_node.types.textual_ids import InvocationId
+from restate_node.types.textual_ids import InvocationId, invocation_text
 from restate_node.types.trace_context import InvocationTrace
 
 RawInvocationId = NewType("RawInvocationId", bytes)
@@ -39,7 +39,7 @@ def partition_key_of_id(invocation: RawInvocationId) -> int:
 @lru_cache(maxsize=_TEXTS_MAX)
 def id_text(invocation: RawInvocationId) -> str:
     """The text form, `inv_1…`. Cached, because both the client and the handler receive it."""
-    return str(InvocationId(partition_key_of_id(invocation), int.from_bytes(invocation[8:], "big")))
+    return invocation_text(invocation[:8], invocation[8:])
 
 
 def parse_id_text(text: str) -> RawInvocationId:

@@ -12,6 +12,7 @@ One number encodes this, because every record of a call contains it.
 from __future__ import annotations
 
 from enum import Enum, IntEnum
+from functools import cached_property
 
 import msgspec
 
@@ -30,7 +31,7 @@ class ServiceType(Enum):
         """The name in manifests, metadata and the admin API, such as `VirtualObject`."""
         return self.value.title().replace("_", "")
 
-    @property
+    @cached_property
     def is_keyed(self) -> bool:
         return self is not ServiceType.SERVICE
 
@@ -44,20 +45,24 @@ class TargetKind(IntEnum):
     WORKFLOW_RUN = 3
     WORKFLOW_SHARED = 4
 
-    @property
+    @cached_property
     def service_type(self) -> ServiceType:
         return _SERVICE_TYPES[self]
 
-    @property
+    @cached_property
     def is_keyed(self) -> bool:
         return self is not TargetKind.SERVICE
 
-    @property
+    @cached_property
     def is_exclusive(self) -> bool:
         """Whether the handler locks its key. Other exclusive calls then wait in the inbox."""
         return self is TargetKind.OBJECT_EXCLUSIVE
 
-    @property
+    @cached_property
+    def is_workflow_run(self) -> bool:
+        return self is TargetKind.WORKFLOW_RUN
+
+    @cached_property
     def may_write_state(self) -> bool:
         return self in (TargetKind.OBJECT_EXCLUSIVE, TargetKind.WORKFLOW_RUN)
 
@@ -100,7 +105,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     def known_uuid(self, idempotency_key: str | None) -> int | None:
         """The uuid of a call, if it follows from the keys. Otherwise the caller draws one."""
-        if self.kind is TargetKind.WORKFLOW_RUN:
+        if self.kind.is_workflow_run:
             return textual_ids.workflow_uuid(self.service, self.key, self.scope)
         if idempotency_key is None:
             return None

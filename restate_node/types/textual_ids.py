@@ -13,15 +13,16 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 from enum import Enum
+from functools import lru_cache
 
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
-_PAIRS = [first + second for first in _ALPHABET for second in _ALPHABET]
-"""Encodes two digits at a time, because every call needs a text id."""
+_CHARACTERS = bytes.maketrans(bytes(range(62)), _ALPHABET.encode())
 _DIGIT = {character: value for value, character in enumerate(_ALPHABET)}
 _U64_BYTES, _U64_CHARACTERS = 8, 11
 _U128_BYTES, _U128_CHARACTERS = 16, 22
 _INVOCATION_PREFIX = "inv_1"
 _STATE_PATCH_PREFIX = "mut_1"
+_KEY_TEXTS_MAX = 256
 
 
 class IdKind(Enum):
@@ -40,8 +41,8 @@ class InvocationId:
     uuid: int
 
     def __str__(self) -> str:
-        key = _encode(self.partition_key, _U64_BYTES, _U64_CHARACTERS)
-        return _INVOCATION_PREFIX + key + _encode(self.uuid, _U128_BYTES, _U128_CHARACTERS)
+        key = self.partition_key.to_bytes(_U64_BYTES, "big")
+        return invocation_text(key, self.uuid.to_bytes(_U128_BYTES, "big"))
 
     @staticmethod
     def parse(text: str) -> InvocationId:
@@ -51,6 +52,11 @@ class InvocationId:
             raise ValueError(f"{text[:64]!r} is not an invocation id: inv_1 and 33 characters")
         key = _decode(payload[:_U64_CHARACTERS], _U64_BYTES)
         return InvocationId(key, _decode(payload[_U64_CHARACTERS:], _U128_BYTES))
+
+
+def invocation_text(partition_key: bytes, uuid: bytes) -> str:
+    """The text form of an invocation id whose two numbers are given as big-endian bytes."""
+    return _key_text(partition_key) + _encode(uuid, _U128_CHARACTERS)
 
 
 def state_patch_id(partition_key: int, number: int) -> str:
@@ -63,7 +69,7 @@ def state_patch_id(partition_key: int, number: int) -> str:
 
 def id_text(kind: IdKind, value: int) -> str:
     """The text form of an id, such as `dp_1...`."""
-    return f"{kind.value}_1" + _encode(value, _U128_BYTES, _U128_CHARACTERS)
+    return f"{kind.value}_1" + _encode(value.to_bytes(_U128_BYTES, "big"), _U128_CHARACTERS)
 
 
 def parse_id(kind: IdKind, text: str) -> int:
@@ -86,7 +92,7 @@ def ulid(timestamp_ms: int, randomness: int) -> int:
 
 def fingerprint_text(fingerprint: int) -> str:
     """The text form of a cluster fingerprint in error messages."""
-    return _encode(fingerprint, _U64_BYTES, _U64_CHARACTERS)
+    return _encode(fingerprint.to_bytes(_U64_BYTES, "big"), _U64_CHARACTERS)
 
 
 def workflow_uuid(service: str, key: str, scope: str | None = None) -> int:
@@ -119,14 +125,19 @@ def _digest(*parts: str | None) -> int:
     return digest_of(*(part.encode() for part in parts if part is not None))
 
 
-def _encode(value: int, width_bytes: int, width_characters: int) -> str:
-    remaining = int.from_bytes(value.to_bytes(width_bytes, "big"), "little")
-    pairs: list[str] = []
-    for _ in range(-(-width_characters // 2)):
-        remaining, pair = divmod(remaining, len(_PAIRS))
-        pairs.append(_PAIRS[pair])
-    pairs.reverse()
-    return "".join(pairs)[-width_characters:]
+@lru_cache(_KEY_TEXTS_MAX)
+def _key_text(partition_key: bytes) -> str:
+    """Cached, because consecutive calls often have the same partition key."""
+    return _INVOCATION_PREFIX + _encode(partition_key, _U64_CHARACTERS)
+
+
+def _encode(number: bytes, width_characters: int) -> str:
+    remaining = int.from_bytes(number, "little")
+    digits: list[int] = []
+    while remaining:
+        digits.append(remaining % 62)
+        remaining //= 62
+    return bytes(digits)[::-1].translate(_CHARACTERS).decode().zfill(width_characters)
 
 
 def _decode(text: str, width_bytes: int) -> int:

@@ -5,9 +5,11 @@ counter), and the text in the HTTP APIs.
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import lru_cache
 
 HLC_EPOCH_MS = 1_640_995_200_000
 _COUNTER_BITS = 22
+_SECOND_TEXTS_MAX = 64
 
 
 def hlc(unix_ms: int, counter: int = 1) -> int:
@@ -17,5 +19,9 @@ def hlc(unix_ms: int, counter: int = 1) -> int:
 
 def moment_text(unix_ms: int) -> str:
     """A time as text with nanoseconds, such as `2026-11-23T06:39:17.466000000Z`."""
-    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
-    return f"{moment.isoformat(timespec='milliseconds')[:23]}000000Z"
+    return f"{_second_text(unix_ms // 1000)}.{unix_ms % 1000:03}000000Z"
+
+
+@lru_cache(_SECOND_TEXTS_MAX)
+def _second_text(unix_s: int) -> str:
+    return datetime.fromtimestamp(unix_s, UTC).isoformat()[:19]
