@@ -38,7 +38,7 @@ class ConnectionPlaces(Generic[Connection]):
     @property
     def is_crowded(self) -> bool:
         """Whether there are more connections than places, because none could be closed."""
-        return len(self) > self._places_max
+        return len(self._idle) + len(self._busy) > self._places_max
 
     def take(self, connection: Connection) -> Connection | None:
         """Admit a new, idle connection. Returns the one that the caller must close for it."""

@@ -7,6 +7,9 @@ A client may close its side after a request and still read the response. The app
 disconnect for it, because most clients that close have left. If it responds all the same, a client
 that still reads gets the response.
 
+Most connections carry many short requests. So a connection keeps its task and its timer from one
+request to the next.
+
 TCP resets a connection that is closed before everything was read, and the response may be lost with
 it. So while a client still sends, only our side is closed, and what arrives is thrown away for
 `LINGER_S`.
@@ -26,7 +29,7 @@ from email.utils import formatdate
 from typing import Any, Final, cast
 
 from restate_node.runtime.connection_places import ConnectionPlaces
-from restate_node.runtime.real.asgi import AsgiApplication, ErrorAnswer, Scope
+from restate_node.runtime.real.asgi import AsgiApplication, ErrorAnswer
 from restate_node.runtime.real.http1_exchange import Http1Exchange
 from restate_node.runtime.real.http1_requests import END, BadRequest, RequestHead, RequestReader
 
@@ -84,7 +87,7 @@ class Http1Connection(asyncio.Protocol):
     """One connection; a `Client` to its exchanges."""
 
     transport: asyncio.Transport
-    scope: Scope
+    scope: dict[str, Any]
 
     def __init__(self, clients: Http1Clients) -> None:
         self._clients = clients
@@ -95,10 +98,15 @@ class Http1Connection(asyncio.Protocol):
         self._current: Http1Exchange | None = None
         """The request that the application is answering."""
         self._waiting: deque[Http1Exchange | BadRequest] = deque()
-        self._idle: asyncio.TimerHandle | None = None
+        self._following: asyncio.Future[Http1Exchange | None] | None = None
+        """The task of the previous request waits here for the next one. None ends that task."""
+        self._idle_until_s: float | None = None
+        """When the connection is closed, unless a request arrives."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = 0.0
         self._has_begun = False
         """On an idle connection: a part of a request has arrived."""
-        self._writable: asyncio.Future[None] | None = None
+        self.writable: asyncio.Future[None] | None = None
         self._reading = True
         self._client_ended = False
         self._lingering = False
@@ -134,7 +142,7 @@ class Http1Connection(asyncio.Protocol):
                     self._pause()
             elif self._incoming is not None:
                 self._incoming.end_body()
-        if self._current is None and self._reader.has_begun != self._has_begun:
+        if self._idle_until_s is not None and self._reader.has_begun != self._has_begun:
             self._await_request()
 
     def eof_received(self) -> bool:
@@ -150,17 +158,18 @@ class Http1Connection(asyncio.Protocol):
         self._client_ended = True
         self._waiting.clear()
         self._cancel_timer()
+        self._hand_over(None)
         self.resume_writing()
         if self._current is not None:
             self._current.leave()
 
     def pause_writing(self) -> None:
-        self._writable = self._loop.create_future()
+        self.writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        if self._writable is not None and not self._writable.done():
-            self._writable.set_result(None)
-        self._writable = None
+        if self.writable is not None and not self.writable.done():
+            self.writable.set_result(None)
+        self.writable = None
 
     # ------------------------------------------------------------ for exchanges
 
@@ -173,10 +182,6 @@ class Http1Connection(asyncio.Protocol):
             self._reading = True
             self.transport.resume_reading()
 
-    async def may_send(self) -> None:
-        while self._writable is not None:
-            await asyncio.shield(self._writable)
-
     def date(self) -> bytes:
         return self._clients.date()
 
@@ -186,18 +191,20 @@ class Http1Connection(asyncio.Protocol):
         """Close an idle connection, even if the client does not read its last response."""
         self._cancel_timer()
         self.transport.close()
-        self._idle = self._loop.call_later(LINGER_S, self.transport.abort)
+        self._timer = self._loop.call_later(LINGER_S, self.transport.abort)
 
     def stop(self) -> None:
         """Close the connection, after the response to the current request if there is one."""
         if self._current is None:
+            self._hand_over(None)
             self.transport.close()
 
     def _enqueue(self, item: Http1Exchange | BadRequest) -> None:
-        self._waiting.append(item)
         if self._current is None:
-            self._next()
-        elif len(self._waiting) >= PIPELINED_MAX:
+            self._begin(item)
+            return
+        self._waiting.append(item)
+        if len(self._waiting) >= PIPELINED_MAX:
             self._pause()
 
     def _give_up(self, bad: BadRequest) -> None:
@@ -206,13 +213,8 @@ class Http1Connection(asyncio.Protocol):
             self._incoming.leave()
         self._enqueue(bad)
 
-    def _next(self) -> None:
-        self._cancel_timer()
-        if not self._waiting:
-            self._clients.connections.rest(self)
-            self._await_request()
-            return
-        item = self._waiting.popleft()
+    def _begin(self, item: Http1Exchange | BadRequest) -> None:
+        self._idle_until_s = None
         if isinstance(item, BadRequest):
             self._refuse(item)
             return
@@ -220,15 +222,36 @@ class Http1Connection(asyncio.Protocol):
         self._clients.connections.work(self)
         if self._client_ended:
             item.leave()
-        clients = self._clients
-        task = self._loop.create_task(item.run(clients.application, clients.error_answer))
-        clients.tasks.add(task)
-        task.add_done_callback(self._answered)
+        if not self._hand_over(item):
+            task = self._loop.create_task(self._serve(item))
+            self._clients.tasks.add(task)
+            task.add_done_callback(self._clients.tasks.discard)
 
-    def _answered(self, task: asyncio.Task[None]) -> None:
-        self._clients.tasks.discard(task)
-        exchange, self._current = self._current, None
-        assert exchange is not None, "a task belongs to the current exchange"
+    def _hand_over(self, exchange: Http1Exchange | None) -> bool:
+        """Wake the task that waits for the next request. False if there is none."""
+        following, self._following = self._following, None
+        if following is None or following.cancelled():
+            return False
+        following.set_result(exchange)
+        return True
+
+    async def _serve(self, exchange: Http1Exchange | None) -> None:
+        """Answer requests for as long as the connection becomes idle between them."""
+        clients, task = self._clients, asyncio.current_task()
+        assert task is not None, "requests run in tasks"
+        while exchange is not None:
+            try:
+                await exchange.run(clients.application, clients.error_answer)
+            finally:
+                self._answered(exchange)
+            # A cancellation must not affect the timeouts of the next request.
+            if self._idle_until_s is None or clients.stopping or task.cancelling():
+                return
+            self._following = self._loop.create_future()
+            exchange = await self._following
+
+    def _answered(self, exchange: Http1Exchange) -> None:
+        self._current = None
         if self.transport.is_closing():
             return
         is_last = exchange.ended and not exchange.keep_alive
@@ -236,15 +259,20 @@ class Http1Connection(asyncio.Protocol):
             self._end(all_read=exchange.body_ended)
             return
         self.may_receive()
-        self._next()
+        if self._waiting:
+            self._begin(self._waiting.popleft())
+        else:
+            self._clients.connections.rest(self)
+            self._await_request()
 
     def _refuse(self, bad: BadRequest) -> None:
-        refused = Http1Exchange(self, RequestHead("GET", b"/", "1.1", [], keep_alive=False))
+        refused = Http1Exchange(self, RequestHead("GET", b"/", "1.1", (), keep_alive=False))
         headers, body = self._clients.error_answer(bad.status, bad.message)
         refused.answer(bad.status, headers, body)
         self._end(all_read=False)
 
     def _end(self, *, all_read: bool) -> None:
+        self._cancel_timer()
         if all_read or self._client_ended:
             self.transport.close()
             return
@@ -252,7 +280,7 @@ class Http1Connection(asyncio.Protocol):
         self.may_receive()
         if self.transport.can_write_eof():  # TLS has no such half-close
             self.transport.write_eof()
-        self._idle = self._loop.call_later(LINGER_S, self.transport.abort)
+        self._timer = self._loop.call_later(LINGER_S, self.transport.abort)
 
     def _pause(self) -> None:
         if self._reading:
@@ -260,17 +288,32 @@ class Http1Connection(asyncio.Protocol):
             self.transport.pause_reading()
 
     def _await_request(self) -> None:
-        """Start the timer. A request that has begun has less time than an idle connection."""
-        self._cancel_timer()
+        """Set the deadline. A request that has begun has less time than an idle connection."""
         self._has_begun = self._reader.has_begun
         clients = self._clients
         timeout_s = clients.head_timeout_s if self._has_begun else clients.keep_alive_s
-        self._idle = self._loop.call_later(timeout_s, self.hang_up)
+        self._idle_until_s = self._loop.time() + timeout_s
+        if self._timer is None or self._idle_until_s < self._timer_s:
+            self._set_timer(self._idle_until_s)
+
+    def _set_timer(self, at_s: float) -> None:
+        self._cancel_timer()
+        self._timer, self._timer_s = self._loop.call_at(at_s, self._timer_fired), at_s
+
+    def _timer_fired(self) -> None:
+        """Requests may have moved the deadline since the timer was set."""
+        self._timer = None
+        if self._idle_until_s is None:
+            return
+        if self._idle_until_s > self._timer_s:
+            self._set_timer(self._idle_until_s)
+        else:
+            self.hang_up()
 
     def _cancel_timer(self) -> None:
-        if self._idle is not None:
-            self._idle.cancel()
-            self._idle = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
 
 def _address(name: Any) -> tuple[str, int] | None:

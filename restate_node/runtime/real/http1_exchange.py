@@ -14,10 +14,12 @@ from __future__ import annotations
 import asyncio
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import structlog
 
+from restate_node.runtime.asgi_extensions import WHOLE_BODY
+from restate_node.runtime.memory_budget import SMALL_BYTES
 from restate_node.runtime.real.asgi import AsgiApplication, ErrorAnswer, Headers, Message, Scope
 from restate_node.runtime.real.http1_requests import RequestHead, parse_target
 
@@ -36,16 +38,14 @@ class ClientConnection(Protocol):
     """The parts of the connection that an exchange uses."""
 
     transport: asyncio.Transport
-    scope: Scope
+    scope: dict[str, Any]
     """The settings that all requests of a connection share."""
+    writable: asyncio.Future[None] | None
+    """Set while the client reads too slowly."""
 
     def keeps_alive(self) -> bool: ...
     def may_receive(self) -> None:
         """The application wants more of the body. Continue to read."""
-        ...
-
-    async def may_send(self) -> None:
-        """Wait while the client reads too slowly."""
         ...
 
     def date(self) -> bytes: ...
@@ -58,6 +58,7 @@ class Http1Exchange:
         "_body",
         "_chunked",
         "_client",
+        "_expects_continue",
         "_head",
         "_left",
         "_start",
@@ -73,6 +74,7 @@ class Http1Exchange:
     def __init__(self, client: ClientConnection, head: RequestHead) -> None:
         self._client = client
         self._head = head
+        self._expects_continue = head.expects_continue
         self._body = b""
         self._wake: asyncio.Future[None] | None = None
         self._start: Message = {}
@@ -120,6 +122,7 @@ class Http1Exchange:
             status, text = 503, "this node is stopping: ask another one"
         except Exception:
             logger.exception("request failed", path=self._head.target[:200])
+        self._body = b""  # An idle connection still refers to its last exchange.
         if self.started and not self.ended:
             self._client.transport.abort()
         if self.started or self.client_left:
@@ -136,20 +139,18 @@ class Http1Exchange:
 
     def _scope(self) -> Scope:
         head = self._head
-        path, raw_path, query = parse_target(head.target)
-        return {
-            **self._client.scope,
-            "http_version": head.version,
-            "method": head.method,
-            "path": path,
-            "raw_path": raw_path,
-            "query_string": query,
-            "headers": head.headers,
-        }
+        scope = self._client.scope.copy()
+        scope["http_version"] = head.version
+        scope["method"] = head.method
+        scope["path"], scope["raw_path"], scope["query_string"] = parse_target(head.target)
+        scope["headers"] = list(head.headers)
+        if self.body_ended and len(self._body) <= SMALL_BYTES:
+            scope[WHOLE_BODY] = self._body
+        return scope
 
     async def receive(self) -> Message:
-        if self._head.expects_continue and not self.body_ended and not self._body:
-            self._head.expects_continue = False
+        if self._expects_continue and not self.body_ended and not self._body:
+            self._expects_continue = False
             self._client.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         while not self._body and not (self.body_ended and not self._told):
             if self.client_left or self.ended:
@@ -165,7 +166,8 @@ class Http1Exchange:
         if message["type"] == "http.response.start":
             self._start = message
             return
-        await self._client.may_send()
+        while self._client.writable is not None:
+            await asyncio.shield(self._client.writable)
         if not self.ended:
             self._write(message.get("body", b""), more=message.get("more_body", False))
 
@@ -221,7 +223,7 @@ class Http1Exchange:
         elif length is None:
             self.keep_alive = False
         # A client that still waits for a `100 Continue` may or may not send its body now.
-        waits = self._head.expects_continue and not self.body_ended
+        waits = self._expects_continue and not self.body_ended
         self.keep_alive = self.keep_alive and not waits and self._client.keeps_alive()
         if not self.keep_alive:
             lines.append(b"connection: close")

@@ -25,8 +25,11 @@ from functools import lru_cache
 from typing import Final, TypeAlias
 from urllib.parse import unquote
 
+import msgspec
+
 HEAD_BYTES_MAX: Final = 512 * 1024
 KNOWN_FIELDS_MAX: Final = 2048
+KNOWN_SECTIONS_MAX: Final = 256
 KNOWN_HEAD_BYTES_MAX: Final = 2048
 METHOD_BYTES_MAX: Final = 32
 LINE_BYTES_MAX: Final = 16 * 1024
@@ -44,10 +47,10 @@ _LENGTH: Final = re.compile(rb"\d{1,18}")
 _CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(;[^\x00-\x08\x0a-\x1f\x7f]*)?\r?")
 _FRAMING: Final = frozenset((b"connection", b"content-length", b"expect", b"transfer-encoding"))
 _VERSIONS: Final = {b"0": "1.0", b"1": "1.1"}
+_Fields: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
 
-@dataclass(slots=True)
-class RequestHead:
+class RequestHead(msgspec.Struct, frozen=True, gc=False):
     """The request line and the headers."""
 
     method: str
@@ -55,7 +58,7 @@ class RequestHead:
     """The target as the client sent it: a path with its query, a whole URL, or `*`."""
     version: str
     """`1.0` or `1.1`."""
-    headers: list[tuple[bytes, bytes]]
+    headers: _Fields
     """The headers, with names in lower case."""
     length: int | None = 0
     """The length of the body, or None if it is chunked."""
@@ -232,17 +235,12 @@ def parse_head(head: bytes) -> RequestHead:
         if _OTHER_VERSION.match(head) is not None:
             raise _Malformed("this port speaks HTTP/1.0, HTTP/1.1 and HTTP/2", 505)
         raise _no_request(head)
-    lines = head[line.end() : -1].split(b"\n") if line.end() < len(head) else []
-    field = _known_field if len(head) <= KNOWN_HEAD_BYTES_MAX else _field
-    headers = [field(text) for text in lines]
     method, target, minor = line.groups()
     if target[0] not in b"/*" and method != b"CONNECT" and _URL.match(target) is None:
         raise _Malformed("the address of a request begins with a slash")
-    parsed = RequestHead(method.decode(), target, _VERSIONS[minor], headers)
-    framing = [header for header in headers if header[0] in _FRAMING]
-    if framing or minor == b"0":
-        _frame(parsed, framing)
-    return parsed
+    version = _VERSIONS[minor]
+    section = _known_section if len(head) <= KNOWN_HEAD_BYTES_MAX else _section
+    return RequestHead(method.decode(), target, version, *section(head[line.end() : -1], version))
 
 
 def parse_target(target: bytes) -> tuple[str, bytes, bytes]:
@@ -278,10 +276,24 @@ _known_field = lru_cache(KNOWN_FIELDS_MAX)(_field)
 """Clients repeat nearly all of their headers in each request."""
 
 
-def _frame(head: RequestHead, framing: list[tuple[bytes, bytes]]) -> None:
-    """Set what the headers say about the body and the connection."""
+def _section(lines: bytes, version: str) -> tuple[_Fields, int | None, bool, bool]:
+    """The headers in these lines, and the result of `_framing`."""
+    field = _known_field if len(lines) <= KNOWN_HEAD_BYTES_MAX else _field
+    headers = tuple(map(field, lines.split(b"\n"))) if lines else ()
+    return headers, *_framing(headers, version)
+
+
+_known_section = lru_cache(KNOWN_SECTIONS_MAX)(_section)
+"""Requests without a trace or an idempotency key often differ only in their target."""
+
+
+def _framing(headers: _Fields, version: str) -> tuple[int | None, bool, bool]:
+    """The `length`, `keep_alive` and `expects_continue` of a head."""
     length = coding = connection = None
-    for name, value in framing:
+    expects_continue = False
+    for name, value in headers:
+        if name not in _FRAMING:
+            continue
         if name == b"content-length":
             if (length is not None and length != value) or _LENGTH.fullmatch(value) is None:
                 raise _Malformed("the content-length is not one number")
@@ -291,22 +303,20 @@ def _frame(head: RequestHead, framing: list[tuple[bytes, bytes]]) -> None:
         elif name == b"transfer-encoding":
             coding = value.lower() if coding is None else coding + b"," + value.lower()
         else:
-            head.expects_continue = value.lower() == b"100-continue"
+            expects_continue = value.lower() == b"100-continue"
     options = connection or b""
     # A part of another word may be taken for one of these: the connection then only ends earlier.
-    head.keep_alive = b"close" not in options
-    if head.version == "1.0":
-        head.keep_alive = head.keep_alive and b"keep-alive" in options
-        head.expects_continue = False
-    if length is not None:
-        head.length = int(length)
-    if coding is not None:
-        codings = [item.strip(b" \t") for item in coding.split(b",")]
-        if head.version == "1.0" or codings[-1] != b"chunked" or codings.count(b"chunked") > 1:
-            raise _Malformed("the transfer-encoding of the body is not supported: use chunked")
-        head.length = None
-        # With both, another server may see another request behind this one.
-        head.keep_alive = head.keep_alive and length is None
+    keep_alive = b"close" not in options
+    if version == "1.0":
+        keep_alive = keep_alive and b"keep-alive" in options
+        expects_continue = False
+    if coding is None:
+        return int(length or 0), keep_alive, expects_continue
+    codings = [item.strip(b" \t") for item in coding.split(b",")]
+    if version == "1.0" or codings[-1] != b"chunked" or codings.count(b"chunked") > 1:
+        raise _Malformed("the transfer-encoding of the body is not supported: use chunked")
+    # With a length as well, another server may see another request behind this one.
+    return None, keep_alive and length is None, expects_continue
 
 
 def _no_request(beginning: bytes) -> _Malformed:
