@@ -16,7 +16,7 @@ answering leader.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import cycle
 from typing import Final, Protocol, TypeVar
@@ -90,8 +90,9 @@ class PartitionCalls:
         self._leaders = leaders
         self._fabric = fabric
         self._patience = patience or CallPatience()
+        self._loop = asyncio.get_running_loop()
         self._rounds: dict[_Round, None] = {}
-        self._jitter = cycle(step * 97 % 256 for step in range(256))
+        self._rounds_s = _round_lengths_s(self._patience.round_s)
         self.pausing_count = 0
         """Calls that wait before their next attempt, because no leader has accepted them."""
 
@@ -115,7 +116,8 @@ class PartitionCalls:
         """Why the partition takes no new work; None if it does. A leader whose disk is full leads
         as long as no other replica can, and continues with the work that it has.
         """
-        told = self._leaders.full_disks()
+        if not (told := self._leaders.full_disks()):
+            return None
         full = {node for node, seconds in told.items() if seconds >= LEADERS_MOVE_S}
         if not full:
             return None
@@ -144,17 +146,24 @@ class PartitionCalls:
 
         After a cancellation it is unknown whether the request was executed.
         """
-        patience = self._patience
-        tries = _Tries(patience, asyncio.get_running_loop().time())
+        patience, loop = self._patience, self._loop
+        tries = _Tries(patience, loop.time())
         while True:
             partition = self._metadata.partition_table.value.partition_of(partition_key)
             leader = None if partition is None else self._leader_of(partition.id)
             if partition is None or leader is None:
                 tries.failed(_nobody(partition and partition.id))
             else:
-                place = _Round(partition.id, leader)
-                timeout_s = self._round_s() if waits else patience.answer_s
-                reply = await self._round(place, request(partition.id), timeout_s)
+                place = _Round(partition.id, leader, loop.create_future())
+                timeout_s = next(self._rounds_s) if waits else patience.answer_s
+                message = request(partition.id)
+                self._fabric.submit(leader, message, place.answer, timeout_s=timeout_s)
+                self._rounds[place] = None
+                try:
+                    # Cancellation is safe: a late answer is ignored.
+                    reply = await place.answered
+                finally:
+                    del self._rounds[place]
                 if isinstance(reply, reply_type):
                     return reply
                 failure = _failure_of(reply)
@@ -170,23 +179,6 @@ class PartitionCalls:
                 await asyncio.sleep(tries.pause_s())
             finally:
                 self.pausing_count -= 1
-
-    def _round_s(self) -> float:
-        """Thousands of calls may begin in the same moment. Their rounds differ in length, so that
-        they do not hold the loop together a second time.
-        """
-        return self._patience.round_s * (0.75 + next(self._jitter) / 512)
-
-    async def _round(
-        self, place: _Round, request: msgspec.Struct, timeout_s: float
-    ) -> msgspec.Struct | RpcFailure:
-        """Send one request to one leader. Cancellation is safe: a late answer is ignored."""
-        self._rounds[place] = None
-        try:
-            self._fabric.submit(place.leader, request, place.answer, timeout_s=timeout_s)
-            return await place.answered
-        finally:
-            del self._rounds[place]
 
     async def _follow_leaders(self) -> None:
         while True:
@@ -209,49 +201,50 @@ class PartitionCalls:
         return leadership.node
 
 
-class _Round:
+class _Round(msgspec.Struct, eq=False):
     """One request to one leader."""
 
-    __slots__ = ("answered", "leader", "partition")
-
-    def __init__(self, partition: PartitionId, leader: GenerationalNodeId) -> None:
-        self.partition = partition
-        self.leader = leader
-        self.answered: asyncio.Future[msgspec.Struct | RpcFailure] = (
-            asyncio.get_running_loop().create_future()
-        )
+    partition: PartitionId
+    leader: GenerationalNodeId
+    answered: asyncio.Future[msgspec.Struct | RpcFailure]
 
     def answer(self, reply: msgspec.Struct | RpcFailure) -> None:
         if not self.answered.done():
             self.answered.set_result(reply)
 
 
-class _Tries:
+class _Tries(msgspec.Struct, gc=False):
     """Counts failures, and the time since the last answer."""
 
-    def __init__(self, patience: CallPatience, now: float) -> None:
-        self._patience = patience
-        self._heard_at = now
-        self._failures = 0
-        self._persistent = 0
+    patience: CallPatience
+    heard_at: float
+    failures: int = 0
+    persistent: int = 0
 
     def heard(self) -> None:
         """Record that a leader is working on the request."""
-        self._heard_at = asyncio.get_running_loop().time()
-        self._failures = self._persistent = 0
+        self.heard_at = asyncio.get_running_loop().time()
+        self.failures = self.persistent = 0
 
     def failed(self, reason: str, code: RpcCode | None = None) -> None:
         """Record a failure. Raises Unanswered when the limit is reached."""
-        self._failures += 1
-        self._persistent += code in _PERSISTENT
-        silent_s = asyncio.get_running_loop().time() - self._heard_at
-        if self._persistent >= FAILED_ATTEMPTS_MAX or silent_s >= self._patience.unanswered_s:
+        self.failures += 1
+        self.persistent += code in _PERSISTENT
+        silent_s = asyncio.get_running_loop().time() - self.heard_at
+        if self.persistent >= FAILED_ATTEMPTS_MAX or silent_s >= self.patience.unanswered_s:
             raise Unanswered(reason)
 
     def pause_s(self) -> float:
         """The pause before the next attempt. It grows with every failure."""
-        doublings = min(self._failures - 1, 16)
-        return min(self._patience.pause_s * 2**doublings, self._patience.pause_s_max)
+        doublings = min(self.failures - 1, 16)
+        return min(self.patience.pause_s * 2**doublings, self.patience.pause_s_max)
+
+
+def _round_lengths_s(mean_s: float) -> Iterator[float]:
+    """Thousands of calls may begin in the same moment. Their rounds differ in length, so that they
+    do not hold the loop together a second time.
+    """
+    return cycle(mean_s * (0.75 + step * 97 % 256 / 512) for step in range(256))
 
 
 def _failure_of(reply: msgspec.Struct | RpcFailure) -> RpcFailure:

@@ -51,9 +51,11 @@ class StickyKeys:
         if self._calls % self._series_calls == 0:
             self._chosen.clear()
         self._calls += 1
-        distance, key = self._chosen.get(service, (Distance.UNAVAILABLE, 0))
-        if distance is Distance.UNAVAILABLE or self._distance(key) > distance:
-            _, key = self._chosen[service] = self._nearest(service)
+        if (chosen := self._chosen.get(service)) is not None:
+            distance, key = chosen
+            if self._distance(key) <= distance < Distance.UNAVAILABLE:
+                return key
+        _, key = self._chosen[service] = self._nearest(service)
         return key
 
     def _nearest(self, service: str) -> tuple[Distance, int]:

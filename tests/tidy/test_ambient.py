@@ -18,7 +18,7 @@ TASK_EXCEPTIONS = {
     "restate_node/runtime/real/rocksdb.py": "a thread for what blocks; close must not be cut short",
     "restate_node/runtime/simulated/loop.py": "the event loop itself",
     "restate_node/bifrost/reader.py": "two waits raced in one function that ends both",
-    "restate_node/roles/http_ingress/requests.py": "a call and its connection, raced in a function",
+    "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
     "restate_node/ctl/connection.py": "a command asks all nodes at once and ends with the answers",
 }

@@ -9,11 +9,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from restate_node.types.invocation_messages import Attached, AttachStatus
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
@@ -28,8 +28,7 @@ FAILURE_STATUS: Final = 500
 Headers = tuple[tuple[bytes, bytes], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class IngressResponse:
+class IngressResponse(msgspec.Struct, frozen=True, gc=False):
     """A complete response, without the headers that every response has."""
 
     status: int

@@ -15,10 +15,11 @@ Invariants: each request gets exactly one response. The size of a body is limite
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, MutableMapping
+from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final, TypeAlias, assert_never
 
 import structlog
+from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.http_ingress.answers import (
@@ -52,12 +53,7 @@ from restate_node.roles.http_ingress.paths import (
 )
 from restate_node.roles.http_ingress.request_metrics import RequestMetrics
 from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.requests import (
-    ClientLeft,
-    IngressRequest,
-    Receive,
-    while_connected,
-)
+from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, Receive
 from restate_node.roles.http_ingress.submission import (
     CallRequest,
     InvocationClient,
@@ -65,11 +61,12 @@ from restate_node.roles.http_ingress.submission import (
     known_id,
     workflow_target,
 )
+from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
 from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocation_messages import Attached, AttachStatus
+from restate_node.types.invocation_messages import Attached, AttachStatus, Submitted
 from restate_node.types.invocations import (
     NOT_FOUND,
     WORKFLOW_ALREADY_INVOKED,
@@ -84,7 +81,7 @@ from restate_node.types.journal import SignalIndex
 from restate_node.types.large_values import LargeValue
 from restate_node.types.schema import HandlerDefaults, OutputRules, ResolvedHandler, Schema
 from restate_node.types.scopes import NOT_UPGRADED, BadScope
-from restate_node.types.targets import ServiceType, TargetKind
+from restate_node.types.targets import ServiceType
 from restate_node.types.timestamps import moment_text
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
@@ -100,7 +97,6 @@ FULL_DISK_RETRY_S: Final = b"10"
 PIECE_BYTES_MAX: Final = 256 * 1024
 """The largest piece in which the body of a response is sent."""
 PIECE_TIMEOUT_S: Final = 60.0
-_CALL_METHODS: Final = ("GET", "POST")
 _VARY: Final = (
     (b"vary", b"origin, access-control-request-method, access-control-request-headers"),
     (b"access-control-allow-credentials", b"true"),
@@ -134,14 +130,13 @@ class Ingress:
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
         self._spans = spans
-        self._waiting: dict[asyncio.Task[Any], None] = {}
+        self._waiting = WaitingClients()
 
     def stop_waiting(self) -> None:
         """Answer all waiting clients, because the node stops. The answer tells them how to get
         their outcome.
         """
-        for task in self._waiting:
-            task.cancel()
+        self._waiting.stop()
         if self._ingestion is not None:
             self._ingestion.stop()
 
@@ -158,15 +153,19 @@ class Ingress:
                 answer = await self._answer(request, receive, memory)
             except ClientLeft:
                 return
+            except Exception as error:
+                answer = refusal(_refused_for(error, request))
             self._metrics.answered(began_s, request.call, answer)
-            headers = [*answer.headers, *_cors(request)]
-            headers.append((b"content-length", str(answer.body_bytes).encode()))
+            length = (b"content-length", b"%d" % answer.body_bytes)
+            headers = [*answer.headers, *_cors(request), length]
             await send({"type": "http.response.start", "status": answer.status, "headers": headers})
             try:
-                if answer.large is None:
-                    await _send_body(answer.body, send)
-                else:
+                if answer.large is not None:
                     await self._send_result(*answer.large, send, memory)
+                elif len(answer.body) > PIECE_BYTES_MAX:
+                    await _send_in_pieces(answer.body, send)
+                else:
+                    await send({"type": "http.response.body", "body": answer.body})
             except Unanswered as error:
                 logger.info("response incomplete", path=request.raw_path[:200], reason=str(error))
             except TimeoutError:
@@ -187,30 +186,13 @@ class Ingress:
     async def _answer(
         self, request: IngressRequest, receive: Receive, memory: Share
     ) -> IngressResponse:
-        """`memory` is for the answer."""
+        """`memory` is for the body of the request, and then for that of the answer."""
         if request.method == "OPTIONS":
             return _preflight(request)
-        try:
-            return await self._dispatch(request, receive, memory)
-        except Refused as refused:
-            return refusal(refused)
-        except BadPath as bad:
-            return refusal(Refused(bad.status, str(bad)))
-        except BadScope as bad:
-            return refusal(Refused(400, str(bad)))
-        except ClientLeft:
-            raise
-        except Exception:
-            logger.exception("request failed", path=request.raw_path[:200])
-            return refusal(Refused(500, "internal error: the log of this node has the details"))
-
-    async def _dispatch(
-        self, request: IngressRequest, receive: Receive, memory: Share
-    ) -> IngressResponse:
         path = parse_path(request.raw_path, self._type_of)
         match path:
             case CallPath():
-                return await self._call(path, request, receive)
+                return await self._call(path, request, receive, memory)
             case InvocationPath():
                 _allow(request, "GET")
                 return await self._about(path, receive, memory)
@@ -230,14 +212,33 @@ class Ingress:
     # ------------------------------------------------------------ calls
 
     async def _call(
-        self, path: CallPath, request: IngressRequest, receive: Receive
+        self, path: CallPath, request: IngressRequest, receive: Receive, memory: Share
     ) -> IngressResponse:
+        wanted = self._wanted(path, request)
+        try:
+            if (argument := request.whole_body(self._body_bytes_max())) is not None:
+                invocation = self._invocation(wanted, argument, request)
+            else:
+                invocation = await self._read_invocation(wanted, request, receive, memory)
+            called, told = invocation.id, id_header(invocation.id)
+            if path.send:
+                submitted = await self._waiting.wait(self._client.send(invocation), told)
+                return _send_answer(submitted, told)
+            calling = self._client.call(invocation, memory)
+            del invocation  # A large argument leaves the memory while its handler runs.
+            submitted = await self._waiting.wait(calling, told, receive)
+            return _call_answer(called, submitted, wanted.handler, told)
+        finally:
+            memory.clear()
+
+    def _wanted(self, path: CallPath, request: IngressRequest) -> CallRequest:
+        """Check the head of a call. The result has no argument yet. Raises Refused, BadScope."""
         handler = self._handler(path)
         request.call = path
-        _allow(request, *_CALL_METHODS)
+        _allow(request, "GET", "POST")
         _check_room(self._no_room())
         idempotency_key = request.idempotency_key()
-        if idempotency_key is not None and handler.kind is TargetKind.WORKFLOW_RUN:
+        if idempotency_key is not None and handler.kind.is_workflow_run:
             raise Refused(
                 400,
                 "cannot use the idempotency key with workflow handlers. The handler invocation "
@@ -251,91 +252,30 @@ class Ingress:
         limit_key = request.limit_key(path.scope)
         if path.scope is not None and not self._client.has_scopes:
             raise Refused(503, NOT_UPGRADED)
-
-        async def invocation() -> Invocation:
-            """Create the invocation. No other reference to a large body is kept, so that its memory
-            is free while other calls wait.
-            """
-            body = request.body(receive, self._body_bytes_max(), memory)
-            beginning = await body.read(self._client.piece_bytes)
-            check_input(handler.input, request.content_type, beginning)
-            headers = request.passed_on()
-            wanted = CallRequest(
-                handler,
-                path.key,
-                beginning,
-                headers,
-                idempotency_key,
-                delay_ms,
-                path.scope,
-                limit_key,
-            )
-            created = self._client.invocation(wanted)
-            _check_room(self._client.no_room(created))
-            if self._spans is not None:
-                created = self._spans.traced(created, request.client)
-            if body.is_complete:
-                return created
-            sending = self._client.send_argument(created, body)
-            created = await _answered(sending, id_header(created.id))
-            memory.clear()
-            return created
-
-        with self._memory.share() as memory:
-            if path.send:
-                return await self._send(await invocation())
-            return await self._call_and_wait(await invocation(), handler.output, receive, memory)
-
-    async def _send(self, invocation: Invocation) -> IngressResponse:
-        """Submit an invocation without waiting for its outcome. It continues if the client
-        disconnects.
-        """
-        told = id_header(invocation.id)
-        submitted = await self._until_stopped(
-            _answered(self._client.submit(invocation, wait=False), told), told
+        headers = request.passed_on()
+        return CallRequest(
+            handler, path.key, b"", headers, idempotency_key, delay_ms, path.scope, limit_key
         )
-        content = {"invocationId": told[1].decode()}
-        if submitted.start_at_ms is not None:
-            content["executionTime"] = moment_text(submitted.start_at_ms)
-        content["status"] = "Accepted" if submitted.is_new else "PreviouslyAccepted"
-        return json_answer(202, content, (told,))
 
-    async def _call_and_wait(
-        self, invocation: Invocation, output: OutputRules, receive: Receive, memory: Share
-    ) -> IngressResponse:
-        called, told, kind = invocation.id, id_header(invocation.id), invocation.target.kind
-        calling = _answered(self._client.call(invocation, memory), told)
-        del invocation
-        submitted = await self._until_stopped(while_connected(calling, receive), told)
-        if kind is TargetKind.WORKFLOW_RUN and not submitted.is_new:
-            return failure_answer(WORKFLOW_ALREADY_INVOKED, (told,))
-        assert submitted.outcome is not None, "a leader answered a waiting call without outcome"
-        headers: Headers = (told,)
-        if not submitted.is_new and submitted.expires_at_ms is not None:
-            headers = (told, expiry_header(submitted.expires_at_ms))
-        answer = _outcome_answer(submitted.outcome, output, headers)
-        return answer.with_result(called, submitted.large)
+    def _invocation(
+        self, wanted: CallRequest, argument: bytes, request: IngressRequest
+    ) -> Invocation:
+        check_input(wanted.handler.input, request.content_type, argument)
+        created = self._client.invocation(replace(wanted, argument=argument))
+        _check_room(self._client.no_room(created))
+        return created if self._spans is None else self._spans.traced(created, request.client)
 
-    async def _until_stopped(
-        self, request: Coroutine[Any, Any, Any], told: tuple[bytes, bytes]
-    ) -> Any:
-        """The result of a request. If the node stops, waiting clients get an explanation instead of
-        a closed connection.
-        """
-        task = asyncio.current_task()
-        assert task is not None, "requests run in tasks"
-        self._waiting[task] = None
-        try:
-            return await request
-        except asyncio.CancelledError:
-            text = (
-                "this node is stopping; the invocation continues. Ask another node: attach by the "
-                "id in x-restate-id, or repeat the request with the same idempotency key or "
-                "workflow key"
-            )
-            raise Refused(503, text, (told, (b"retry-after", b"1"))) from None
-        finally:
-            del self._waiting[task]
+    async def _read_invocation(
+        self, wanted: CallRequest, request: IngressRequest, receive: Receive, memory: Share
+    ) -> Invocation:
+        """Wait for the argument. A large one goes to the leader in pieces while it arrives."""
+        body = request.body(receive, self._body_bytes_max(), memory)
+        created = self._invocation(wanted, await body.read(self._client.piece_bytes), request)
+        if body.is_complete:
+            return created
+        created = await answered(self._client.send_argument(created, body), id_header(created.id))
+        memory.clear()
+        return created
 
     # ------------------------------------------------------------ outcomes
 
@@ -356,8 +296,8 @@ class Ingress:
         invocation = self._invocation_of(path.invocation)
         told = id_header(invocation)
         wait = path.wanted is RequestedInfo.OUTCOME
-        attaching = _answered(self._client.fetch(invocation, memory, wait=wait), told)
-        attached = await self._until_stopped(while_connected(attaching, receive), told)
+        attaching = self._client.fetch(invocation, memory, wait=wait)
+        attached = await self._waiting.wait(attaching, told, receive)
         if path.wanted is RequestedInfo.STATUS and attached.status is not AttachStatus.NOT_FOUND:
             return status_answer(attached, (told,))
         match attached.status:
@@ -415,12 +355,12 @@ class Ingress:
             body = await rest.read(self._client.piece_bytes if path.resolve else None)
             if not rest.is_complete:
                 index = SignalIndex(number)
-                await _answered(self._client.resolve_in_pieces(invocation, index, body, rest))
+                await answered(self._client.resolve_in_pieces(invocation, index, body, rest))
                 return IngressResponse(202)
             outcome: Outcome = Success(body)
             if not path.resolve:
                 outcome = Failure(REJECTED_CODE, body.decode(errors="replace"))
-            await _answered(self._client.notify(invocation, signal(SignalIndex(number), outcome)))
+            await answered(self._client.notify(invocation, signal(SignalIndex(number), outcome)))
             return IngressResponse(202)
 
     # ------------------------------------------------------------ schema
@@ -452,13 +392,23 @@ def _check_room(no_room: str | None) -> None:
         raise Refused(503, no_room, ((b"retry-after", FULL_DISK_RETRY_S),))
 
 
-async def _send_body(body: bytes, send: Send) -> None:
+def _refused_for(error: Exception, request: IngressRequest) -> Refused:
+    match error:
+        case Refused():
+            return error
+        case BadPath():
+            return Refused(error.status, str(error))
+        case BadScope():
+            return Refused(400, str(error))
+        case _:
+            logger.exception("request failed", path=request.raw_path[:200])
+            return Refused(500, "internal error: the log of this node has the details")
+
+
+async def _send_in_pieces(body: bytes, send: Send) -> None:
     """A large body goes in pieces, so that its memory is in use until the client has nearly all.
     Raises TimeoutError if the client takes nothing.
     """
-    if len(body) <= PIECE_BYTES_MAX:
-        await send({"type": "http.response.body", "body": body})
-        return
     for start in range(0, len(body), PIECE_BYTES_MAX):
         end = start + PIECE_BYTES_MAX
         piece, more = body[start:end], end < len(body)
@@ -479,6 +429,30 @@ def _unknown(told: tuple[bytes, bytes], wait: bool) -> IngressResponse:
     raise Refused(404, "invocation not found")
 
 
+def _send_answer(submitted: Submitted, told: tuple[bytes, bytes]) -> IngressResponse:
+    content = {"invocationId": told[1].decode()}
+    if submitted.start_at_ms is not None:
+        content["executionTime"] = moment_text(submitted.start_at_ms)
+    content["status"] = "Accepted" if submitted.is_new else "PreviouslyAccepted"
+    return json_answer(202, content, (told,))
+
+
+def _call_answer(
+    called: RawInvocationId,
+    submitted: Submitted,
+    handler: ResolvedHandler,
+    told: tuple[bytes, bytes],
+) -> IngressResponse:
+    if not submitted.is_new and handler.kind.is_workflow_run:
+        return failure_answer(WORKFLOW_ALREADY_INVOKED, (told,))
+    assert submitted.outcome is not None, "a leader answered a waiting call without outcome"
+    headers: Headers = (told,)
+    if not submitted.is_new and submitted.expires_at_ms is not None:
+        headers = (told, expiry_header(submitted.expires_at_ms))
+    answer = _outcome_answer(submitted.outcome, handler.output, headers)
+    return answer.with_result(called, submitted.large)
+
+
 def _outcome_answer(
     outcome: Outcome, output: OutputRules | None, headers: Headers
 ) -> IngressResponse:
@@ -496,20 +470,6 @@ def _allow(request: IngressRequest, *methods: str) -> None:
         raise Refused(405, "method not allowed", ((b"allow", ", ".join(methods).encode()),))
 
 
-async def _answered(request: Coroutine[Any, Any, Any], *headers: tuple[bytes, bytes]) -> Any:
-    """The leader's answer. If there is none, the client gets an error that explains how to find the
-    outcome.
-    """
-    try:
-        return await request
-    except Unanswered as unanswered:
-        text = (
-            f"not confirmed in time: {unanswered}; it may still happen. Ask again with the same "
-            "idempotency key or workflow key, or attach by the id in x-restate-id"
-        )
-        raise Refused(503, text, (*headers, (b"retry-after", b"1"))) from None
-
-
 def _preflight(request: IngressRequest) -> IngressResponse:
     """Answer the preflight request of a browser. All methods and headers are allowed for all
     origins.
@@ -519,14 +479,14 @@ def _preflight(request: IngressRequest) -> IngressResponse:
         (b"access-control-request-method", b"access-control-allow-methods"),
         (b"access-control-request-headers", b"access-control-allow-headers"),
     ):
-        value = request.header(asked)
+        value = request.headers.get(asked)
         if value is not None:
             headers.append((allowed, value))
     return IngressResponse(200, b"", tuple(headers))
 
 
 def _cors(request: IngressRequest) -> Headers:
-    origin = request.header(b"origin")
+    origin = request.headers.get(b"origin")
     if origin is None:
         return _VARY
     return (*_VARY, (b"access-control-allow-origin", origin))

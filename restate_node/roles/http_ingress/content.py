@@ -13,17 +13,12 @@ from restate_node.types.schema import Body, InputRules, NoBody, OutputRules
 
 def check_input(rules: InputRules, content_type: str | None, body: bytes) -> None:
     """Raise Refused if the request matches no rule."""
-    if not rules.rules:
-        raise Refused(
-            400, "input validation error: Bad configuration of the input validation rules"
-        )
-    reasons: list[str] = []
+    reason = "Bad configuration of the input validation rules"
     for rule in rules.rules:
         reason = _objection(rule, content_type, body)
         if reason is None:
             return
-        reasons.append(reason)
-    raise Refused(400, f"input validation error: {reasons[-1]}")
+    raise Refused(400, f"input validation error: {reason}")
 
 
 def content_type_of(rules: OutputRules | None, value: bytes) -> str | None:

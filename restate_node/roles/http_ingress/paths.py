@@ -22,10 +22,13 @@ base URL and a path with one slash too many.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum
 from typing import Final, TypeAlias
 from urllib.parse import unquote_to_bytes
+
+import msgspec
+from msgspec.structs import replace
 
 from restate_node.types.invocations import RawInvocationId, parse_id_text
 from restate_node.types.scopes import parse_scope
@@ -70,8 +73,7 @@ class BadPath(Exception):
         self.status = status
 
 
-@dataclass(frozen=True, slots=True)
-class CallPath:
+class CallPath(msgspec.Struct, frozen=True, gc=False):
     """Run a handler. With `send`, do not wait for its outcome."""
 
     service: str
@@ -278,6 +280,8 @@ def invocation_of_text(text: str) -> RawInvocationId:
 
 
 def _decoded(text: str) -> str:
+    if "%" not in text:
+        return text
     try:
         return unquote_to_bytes(text).decode()
     except UnicodeDecodeError:

@@ -6,12 +6,14 @@ It is created directly from the ASGI scope. Only reading the body waits.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, MutableMapping
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from functools import lru_cache
 from typing import Any, Final, TypeAlias
 from urllib.parse import parse_qsl
 
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
+from restate_node.runtime.asgi_extensions import WHOLE_BODY
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.durations import parse_duration_ms
 from restate_node.types.invocations import Header
@@ -22,8 +24,8 @@ Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 16 * 1024
 DELAY_MS_MAX: Final = 5_000 * 366 * 24 * 60 * 60 * 1000
 BODY_TIMEOUT_S: Final = 60.0
-LISTEN_AFTER_S: Final = 0.5
-"""For longer calls, the ingress notices when the client disconnects, and stops waiting."""
+KNOWN_QUERIES_MAX: Final = 256
+KNOWN_QUERY_BYTES_MAX: Final = 256
 _IDEMPOTENCY_KEY: Final = b"idempotency-key"
 _LIMIT_KEY: Final = b"x-restate-limit-key"
 _RESERVED: Final = b"x-restate-"
@@ -54,32 +56,32 @@ class ClientLeft(Exception):
 class IngressRequest:
     """One request without its body."""
 
-    __slots__ = ("_headers", "_query", "call", "client", "method", "raw_path")
+    __slots__ = ("_parameters", "_query", "_scope", "call", "headers", "method", "raw_path")
 
     def __init__(self, scope: MutableMapping[str, Any]) -> None:
+        self._scope = scope
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()
         self._query: bytes = scope["query_string"]
-        self._headers: list[tuple[bytes, bytes]] = list(scope["headers"])
-        self.client: tuple[str, int] | None = scope.get("client")
+        parse = _known_query if len(self._query) <= KNOWN_QUERY_BYTES_MAX else _parse_query
+        self._parameters = parse(self._query)
+        self.headers: Mapping[bytes, bytes] = dict(reversed(scope["headers"]))
+        """The first value of each header, by its name in lower case."""
         self.call: CallPath | None = None
         """Set once the handler is known to exist."""
 
-    def header(self, name: bytes) -> bytes | None:
-        """The first value of a header. `name` must be in lower case."""
-        for known, value in self._headers:
-            if known == name:
-                return value
-        return None
+    @property
+    def client(self) -> tuple[str, int] | None:
+        return self._scope.get("client")
 
     @property
     def content_type(self) -> str | None:
-        value = self.header(b"content-type")
+        value = self.headers.get(b"content-type")
         return None if value is None else value.decode("latin-1")
 
     def idempotency_key(self) -> str | None:
         """The idempotency key; it may be empty. Raises Refused if it is too long or not UTF-8."""
-        value = self.header(_IDEMPOTENCY_KEY)
+        value = self.headers.get(_IDEMPOTENCY_KEY)
         if value is None:
             return None
         if len(value) > IDEMPOTENCY_KEY_BYTES_MAX:
@@ -94,7 +96,7 @@ class IngressRequest:
         """The delay in a query like `?delay=10s`. Raises Refused if it is not a duration, or too
         long.
         """
-        given = self._parameter("delay")
+        given = self._parameters.get("delay")
         if given is None:
             return None
         try:
@@ -107,37 +109,34 @@ class IngressRequest:
 
     def limit_key(self, scope: str | None) -> str | None:
         """The limit key in the header, or else in `?limit-key=`. Raises BadScope."""
-        value = self.header(_LIMIT_KEY)
-        given = self._parameter("limit-key") if value is None else _text(value)
+        value = self.headers.get(_LIMIT_KEY)
+        given = self._parameters.get("limit-key") if value is None else _text(value)
         return parse_limit_key(given, scope)
 
     def passed_on(self) -> tuple[Header, ...]:
         """The headers that the handler receives."""
-        return (
-            Header(_INGRESS_PATH, self._path_and_query()),
-            *(
-                Header(name.decode("latin-1"), _text(value))
-                for name, value in self._headers
-                if name not in _NOT_PASSED_ON and not name.startswith((_RESERVED, b":"))
-            ),
-        )
-
-    def _path_and_query(self) -> str:
         path = b"/" + self.raw_path.strip(b"/")
-        return (path + b"?" + self._query if self._query else path).decode("latin-1")
+        if self._query:
+            path += b"?" + self._query
+        passed = [Header(_INGRESS_PATH, path.decode("latin-1"))]
+        for name, value in self._scope["headers"]:
+            if name not in _NOT_PASSED_ON and not name.startswith((_RESERVED, b":")):
+                passed.append(Header(name.decode("latin-1"), _text(value)))
+        return tuple(passed)
+
+    def whole_body(self, bytes_max: int) -> bytes | None:
+        """The body, if it is small and has already arrived. Raises Refused if it is too large."""
+        body: bytes | None = self._scope.get(WHOLE_BODY)
+        if body is not None and len(body) > bytes_max:
+            raise _too_large(bytes_max)
+        return body
 
     def body(self, receive: Receive, bytes_max: int, memory: Share) -> RequestBody:
         """The body, which is not read yet. Raises Refused if it will be too large."""
-        announced = self.header(b"content-length")
+        announced = self.headers.get(b"content-length")
         if announced is not None and announced.isdigit() and int(announced) > bytes_max:
             raise _too_large(bytes_max)
         return RequestBody(receive, bytes_max, memory)
-
-    def _parameter(self, name: str) -> str | None:
-        if not self._query:
-            return None
-        given = parse_qsl(self._query.decode("latin-1"), keep_blank_values=True)
-        return next((value for known, value in given if known.lower() == name), None)
 
 
 class RequestBody:
@@ -198,6 +197,16 @@ class RequestBody:
             self.is_complete = not message.get("more_body", False)
 
 
+def _parse_query(query: bytes) -> Mapping[str, str]:
+    """The first value of each parameter, by its name in lower case."""
+    given = parse_qsl(query.decode("latin-1"), keep_blank_values=True)
+    return {name.lower(): value for name, value in reversed(given)}
+
+
+_known_query = lru_cache(KNOWN_QUERIES_MAX)(_parse_query)
+"""Clients send few different queries."""
+
+
 def _text(value: bytes) -> str:
     """Decode a header value. Most clients send UTF-8, older ones Latin-1."""
     try:
@@ -212,56 +221,3 @@ def _too_large(bytes_max: int) -> Refused:
         f"the request body is larger than {bytes_max} bytes; "
         "send less, or raise ingress.request-size-limit",
     )
-
-
-async def while_connected(request: Coroutine[Any, Any, Any], receive: Receive) -> Any:
-    """Return the result of the request. Raises ClientLeft if the client disconnects meanwhile,
-    which is noticed after a short delay.
-    """
-    departure = _Departure(receive)
-    try:
-        return await request
-    except asyncio.CancelledError:
-        if departure.has_left:
-            departure.waiting.uncancel()
-            raise ClientLeft from None
-        raise
-    finally:
-        departure.forget()
-
-
-class _Departure:
-    """Cancels the current task when the client disconnects.
-
-    It starts to listen after a delay. Most calls have ended by then, and need only a timer instead
-    of a task.
-    """
-
-    def __init__(self, receive: Receive) -> None:
-        task = asyncio.current_task()
-        assert task is not None, "requests run in tasks"
-        self.waiting: asyncio.Task[Any] = task
-        self.has_left = False
-        self._receive = receive
-        self._listening: asyncio.Future[None] | None = None
-        self._timer = asyncio.get_running_loop().call_later(LISTEN_AFTER_S, self._listen)
-
-    def forget(self) -> None:
-        """Stop listening."""
-        self._timer.cancel()
-        if self._listening is not None:
-            self._listening.remove_done_callback(self._gone)
-            self._listening.cancel()
-
-    def _listen(self) -> None:
-        self._listening = asyncio.ensure_future(_until_gone(self._receive))
-        self._listening.add_done_callback(self._gone)
-
-    def _gone(self, _: asyncio.Future[None]) -> None:
-        self.has_left = True
-        self.waiting.cancel()
-
-
-async def _until_gone(receive: Receive) -> None:
-    while (await receive())["type"] != "http.disconnect":
-        pass

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable
 from typing import Final, Protocol, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
@@ -68,8 +68,7 @@ _SEED_BITS: Final = 64
 _Answer = TypeVar("_Answer", Submitted, Attached)
 
 
-@dataclass(frozen=True, slots=True)
-class CallRequest:
+class CallRequest(msgspec.Struct, frozen=True, gc=False):
     """A client's request to run a handler."""
 
     handler: ResolvedHandler
@@ -217,29 +216,36 @@ class InvocationClient:
         """
         return await self._whole(invocation.id, await self._submit(invocation, wait=wait))
 
-    async def _submit(self, invocation: Invocation, *, wait: bool) -> Submitted:
-        return await self._calls.call(
+    def send(self, invocation: Invocation) -> Awaitable[Submitted]:
+        """Submit an invocation without waiting for its outcome. Raises Unanswered."""
+        return self._submit(invocation, wait=False)
+
+    def _submit(self, invocation: Invocation, *, wait: bool) -> Awaitable[Submitted]:
+        return self._calls.call(
             partition_key_of_id(invocation.id),
             lambda partition: SubmitInvocation(partition, invocation, wait),
             Submitted,
             waits=wait,
         )
 
-    async def call(self, invocation: Invocation, memory: Share) -> Submitted:
+    def call(self, invocation: Invocation, memory: Share) -> Awaitable[Submitted]:
         """Submit an invocation and wait for its outcome. The caller reads a result in pieces with
         `read_result`. Raises Unanswered.
+        """
+        if len(invocation.argument) <= SMALL_BYTES or self._cluster_format() < Format.SECOND:
+            return self._submit(invocation, wait=True)
+        return self._send_and_attach(invocation, memory)
 
-        Each round of a waiting submission sends the argument again. So a large argument is first
+    async def _send_and_attach(self, invocation: Invocation, memory: Share) -> Submitted:
+        """Each round of a waiting submission sends the argument again. So a large argument is first
         submitted without waiting, and its memory is free afterwards if callers keep no reference to
         `invocation`.
         """
-        if len(invocation.argument) <= SMALL_BYTES or self._cluster_format() < Format.SECOND:
-            return await self._submit(invocation, wait=True)
-        submitted = await self.submit(invocation, wait=False)
+        submitted = await self.send(invocation)
         number, seed, kind = invocation.id, invocation.random_seed, invocation.target.kind
         del invocation
         memory.clear()
-        if kind is TargetKind.WORKFLOW_RUN and not submitted.is_new:
+        if kind.is_workflow_run and not submitted.is_new:
             return submitted
         attached = await self._attach(number, wait=True, random_seed=seed)
         if attached.outcome is None:

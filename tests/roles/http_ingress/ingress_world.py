@@ -12,6 +12,7 @@ from typing import Any
 from restate_node.cluster.partition_calls import CallPatience, PartitionCalls
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.submission import InvocationClient
+from restate_node.runtime.asgi_extensions import WHOLE_BODY
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.data_format import HIGHEST_FORMAT
@@ -259,6 +260,7 @@ class Bench:
         *,
         headers: dict[str, str] | None = None,
         client: Client | None = None,
+        has_arrived: bool = False,
     ) -> Reply:
         """One request; the default content type of a body is JSON."""
         pieces = body if isinstance(body, list) else [body]
@@ -267,11 +269,13 @@ class Bench:
         given = headers if headers is not None else {}
         if any(pieces) and "content-type" not in given:
             given = {**given, "content-type": "application/json"}
-        scope = {
+        scope: dict[str, Any] = {
             "type": "http", "http_version": "1.1", "method": method, "path": raw_path,
             "raw_path": raw_path.encode(), "query_string": query.encode(),
             "headers": [(k.lower().encode(), v.encode("latin-1")) for k, v in given.items()],
         }  # fmt: skip
+        if has_arrived:
+            scope[WHOLE_BODY] = b"".join(pieces)
         await self.ingress(scope, client.receive, client.send)
         if not client.sent:
             return Reply(0, {}, b"")

@@ -484,6 +484,48 @@ def test_client_that_leaves_cancels_nothing() -> None:
     ingress_world(scenario)
 
 
+def test_each_client_that_leaves_is_noticed() -> None:
+    """Goal: one timer serves all clients, and ends only the waits of those that left. Method: calls
+    begin one after another, and every second client hangs up.
+    """
+
+    async def scenario(bench: Bench) -> None:
+        bench.outcome = None
+        calls: list[asyncio.Future[Any]] = []
+        for number, pause_s in enumerate((0.1, 0.2, 0.3, 2, 1)):
+            client = Client([b""])
+            calling = bench.request("POST", "/Greeter/greet", client=client, has_arrived=True)
+            calls.append(asyncio.ensure_future(calling))
+            if number % 2 == 0:
+                client.left.set()
+            await asyncio.sleep(pause_s)
+            if pause_s >= 1:
+                assert bench.calls.waiting_count == 2
+        bench.end(Success(b"1"))
+        assert [(await call).status for call in calls] == [0, 200, 0, 200, 0]
+
+    ingress_world(scenario)
+
+
+def test_a_body_that_has_arrived_is_checked_too() -> None:
+    """Goal: size limit and input rules hold for a body in the scope. Method: the client sends
+    nothing through `receive`.
+    """
+
+    async def scenario(bench: Bench) -> None:
+        for path, size, status in (
+            ("/Greeter/greet", BODY_BYTES_MAX, 200),
+            ("/Greeter/greet", BODY_BYTES_MAX + 1, 413),
+            ("/Greeter/nothing", 1, 400),
+        ):
+            body = b"1" * size
+            reply = await bench.request("POST", path, body, client=Client([]), has_arrived=True)
+            assert reply.status == status
+        assert [call.argument for call in bench.known.values()] == [b"1" * BODY_BYTES_MAX]
+
+    ingress_world(scenario)
+
+
 def test_node_that_stops_says_so() -> None:
     """Goal: a waiting caller gets 503 with the id, not a disconnect. Later calls are served."""
 

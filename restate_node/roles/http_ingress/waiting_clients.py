@@ -1,0 +1,109 @@
+"""The clients that wait for the answer of a leader, and the three ways in which they get none.
+
+    no leader answers in time ─▶ 503, and how to find the outcome
+    this node stops           ─▶ 503, and how to ask another node
+    the client disconnects    ─▶ no response
+
+The invocation continues in each case. Listening for a disconnect takes a task, so it begins only
+after `LISTEN_AFTER_S`. Most calls have ended by then. One timer serves all clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any, Final, TypeVar
+
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.roles.http_ingress.answers import Refused
+from restate_node.roles.http_ingress.requests import ClientLeft, Receive
+
+LISTEN_AFTER_S: Final = 0.5
+_RETRY_SOON: Final = (b"retry-after", b"1")
+_Answer = TypeVar("_Answer")
+
+
+class WaitingClients:
+    """Knows each client by the task of its request, and ends its wait by cancelling that task."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._listeners: dict[asyncio.Task[Any], asyncio.Future[None] | None] = {}
+        """All waiting clients. A listener is done when its client has disconnected."""
+        self._recent: dict[asyncio.Task[Any], tuple[float, Receive]] = {}
+        """The clients that will get a listener, and when. The earliest is the first."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def stop(self) -> None:
+        """End all waits, because the node stops."""
+        for task in self._listeners:
+            task.cancel()
+
+    async def wait(
+        self, request: Awaitable[_Answer], told: tuple[bytes, bytes], receive: Receive | None = None
+    ) -> _Answer:
+        """The leader's answer. Raises Refused with the header `told`, and with `receive` also
+        ClientLeft.
+        """
+        task = asyncio.current_task(self._loop)
+        assert task is not None, "requests run in tasks"
+        self._listeners[task] = None
+        if receive is not None:
+            due_s = self._loop.time() + LISTEN_AFTER_S
+            self._recent[task] = due_s, receive
+            if self._timer is None:
+                self._timer = self._loop.call_at(due_s, self._listen, due_s)
+        try:
+            return await request
+        except Unanswered as unanswered:
+            raise _unconfirmed(unanswered, told) from None
+        except asyncio.CancelledError:
+            if (listener := self._listeners[task]) is not None and listener.done():
+                task.uncancel()
+                raise ClientLeft from None
+            text = (
+                "this node is stopping; the invocation continues. Ask another node: attach by the "
+                "id in x-restate-id, or repeat the request with the same idempotency key or "
+                "workflow key"
+            )
+            raise Refused(503, text, (told, _RETRY_SOON)) from None
+        finally:
+            self._recent.pop(task, None)
+            if (listener := self._listeners.pop(task)) is not None:
+                listener.cancel()
+
+    def _listen(self, timer_s: float) -> None:
+        """Start the listeners that are due, and set the timer for the next one."""
+        self._timer = None
+        now_s = max(timer_s, self._loop.time())
+        started: list[asyncio.Task[Any]] = []
+        for task, (due_s, receive) in self._recent.items():
+            if due_s > now_s:
+                self._timer = self._loop.call_at(due_s, self._listen, due_s)
+                break
+            self._listeners[task] = asyncio.ensure_future(_cancel_when_gone(task, receive))
+            started.append(task)
+        for task in started:
+            del self._recent[task]
+
+
+async def answered(request: Awaitable[_Answer], *headers: tuple[bytes, bytes]) -> _Answer:
+    """The leader's answer to a request that nothing else interrupts. Raises Refused."""
+    try:
+        return await request
+    except Unanswered as unanswered:
+        raise _unconfirmed(unanswered, *headers) from None
+
+
+def _unconfirmed(unanswered: Unanswered, *headers: tuple[bytes, bytes]) -> Refused:
+    text = (
+        f"not confirmed in time: {unanswered}; it may still happen. Ask again with the same "
+        "idempotency key or workflow key, or attach by the id in x-restate-id"
+    )
+    return Refused(503, text, (*headers, _RETRY_SOON))
+
+
+async def _cancel_when_gone(task: asyncio.Task[Any], receive: Receive) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass
+    task.cancel()
