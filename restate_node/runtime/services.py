@@ -36,6 +36,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol, TypeAlias
 
+import msgspec
+
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Names in lower case, in the order of the wire; a name may occur more than once."""
 
@@ -50,8 +52,7 @@ class HttpVersion(Enum):
     """HTTP/2 with prior knowledge over `http://`; over `https://` what ALPN agrees on."""
 
 
-@dataclass(frozen=True, slots=True)
-class EndpointAddress:
+class EndpointAddress(msgspec.Struct, frozen=True, cache_hash=True):
     """Where a deployment answers, `http(s)://host[:port][/prefix]` or the ARN of a function, and
     how to speak to it.
     """
@@ -64,8 +65,7 @@ class EndpointAddress:
     """A function that takes compressed requests, and may compress its responses."""
 
 
-@dataclass(frozen=True, slots=True)
-class RequestHead:
+class RequestHead(msgspec.Struct, frozen=True):
     """The head of a request. `path` begins with `/` and is below the prefix of the address."""
 
     method: str
@@ -75,8 +75,7 @@ class RequestHead:
     """The key of the called object, if there is one. The signature covers it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ResponseHead:
+class ResponseHead(msgspec.Struct, frozen=True):
     """The head of a response. Any status is an answer, not an error."""
 
     status: int
@@ -85,7 +84,10 @@ class ResponseHead:
 
     def header(self, name: str) -> str | None:
         """First value under a lower-case name."""
-        return next((value for key, value in self.headers if key == name), None)
+        for key, value in self.headers:
+            if key == name:
+                return value
+        return None
 
 
 # ---------------------------------------------------------------- errors

@@ -20,8 +20,10 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from enum import Enum
+from functools import cached_property
 from typing import Any, Final
 
+import msgspec
 import structlog
 
 from restate_node.runtime.waiters import Waiters
@@ -60,13 +62,9 @@ class TaskKind(Enum):
     CONTROL_PLANE = (11, OnFailure.SHUT_DOWN)
     BACKGROUND = (12, OnFailure.REPORT)
 
-    @property
-    def stage(self) -> int:
-        return self.value[0]
-
-    @property
-    def on_failure(self) -> OnFailure:
-        return self.value[1]
+    def __init__(self, stage: int, on_failure: OnFailure) -> None:
+        self.stage = stage
+        self.on_failure = on_failure
 
 
 BEFORE_ALL_STAGES = min(kind.stage for kind in TaskKind) - 1
@@ -82,14 +80,21 @@ class ShutdownCause:
     """Which task failed, counted from 1 in the order of their start; 0 for none."""
 
 
+class _Started(msgspec.Struct, frozen=True):
+    """What the center knows about a task."""
+
+    kind: TaskKind
+    number: int
+    on_done: Callable[[asyncio.Task[Any]], None] | None
+
+
 class TaskCenter:
     """Owns the tasks of one node."""
 
     def __init__(self, *, tasks_max: int = 20_000) -> None:
-        self._tasks: dict[asyncio.Task[Any], TaskKind] = {}
+        self._tasks: dict[asyncio.Task[Any], _Started] = {}
         self._tasks_max = tasks_max
         self._started = 0
-        self._numbers: dict[asyncio.Task[Any], int] = {}
         self._cause: ShutdownCause | None = None
         self._waiters = Waiters()
         self._stopping_stage = BEFORE_ALL_STAGES
@@ -101,14 +106,24 @@ class TaskCenter:
     def __len__(self) -> int:
         return len(self._tasks)
 
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
+
     def spawn(
-        self, kind: TaskKind, name: str, activity: Coroutine[Any, Any, Any]
+        self,
+        kind: TaskKind,
+        name: str,
+        activity: Coroutine[Any, Any, Any],
+        on_done: Callable[[asyncio.Task[Any]], None] | None = None,
     ) -> asyncio.Task[Any]:
-        """Start an activity. Refused (cancelled at once) when its stage is stopping already."""
-        task = asyncio.get_running_loop().create_task(activity, name=name)
-        self._tasks[task] = kind
+        """Start an activity. Refused (cancelled at once) when its stage is stopping already.
+
+        `on_done` acts like a done callback of the task, and costs less.
+        """
+        task = self._loop.create_task(activity, name=name)
         self._started += 1
-        self._numbers[task] = self._started
+        self._tasks[task] = _Started(kind, self._started, on_done)
         task.add_done_callback(self._finished)
         if kind.stage <= self._stopping_stage:
             task.cancel()
@@ -145,16 +160,20 @@ class TaskCenter:
             self._stopping_stage = stage
             if before_stage is not None:
                 _prepare(stage, before_stage)
-            tasks = [task for task, kind in self._tasks.items() if kind.stage == stage]
+            tasks = [task for task, started in self._tasks.items() if started.kind.stage == stage]
             await _cancel_and_wait(tasks, max(STAGE_SECONDS_MIN, deadline - loop.time()))
 
     def _finished(self, task: asyncio.Task[Any]) -> None:
-        kind, number = self._tasks.pop(task), self._numbers.pop(task)
-        if task.cancelled() or (error := task.exception()) is None:
-            return
-        if kind.on_failure is OnFailure.SHUT_DOWN:
-            what = f"{type(error).__name__}: {error}"
-            self.request_shutdown(f"task {task.get_name()} failed with {what}", error, number)
+        started = self._tasks.pop(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._failed(task, started, error)
+        if started.on_done is not None:
+            started.on_done(task)
+
+    def _failed(self, task: asyncio.Task[Any], started: _Started, error: BaseException) -> None:
+        if started.kind.on_failure is OnFailure.SHUT_DOWN:
+            reason = f"task {task.get_name()} failed with {type(error).__name__}: {error}"
+            self.request_shutdown(reason, error, started.number)
         else:
             logger.warning("task failed", task=task.get_name(), error=str(error), exc_info=error)
 

@@ -1,4 +1,4 @@
-"""Blocks of headers that are cut short must not reach the decoder, which panics."""
+"""Blocks of headers: their encoding, and the check that protects the decoder from panics."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import random
 import pytest
 from jh2 import _hazmat as hpack  # pyright: ignore[reportMissingTypeStubs]
 
-from restate_node.runtime.real.hpack_blocks import is_whole
+from restate_node.runtime.real.hpack_blocks import encode_block, is_whole
 
 TELLING: tuple[int, ...] = (0x00, 0x01, 0x0F, 0x10, 0x1F, 0x20, 0x3F, 0x40, 0x7F, 0x81, 0x88, 0xFF)
 """Bytes that begin a field or a number."""
@@ -36,3 +36,11 @@ def test_the_decoder_survives_whole_blocks(seed: int) -> None:
                 hpack.Decoder().decode(block, True)
             except hpack.HPACKError:
                 continue
+
+
+@pytest.mark.parametrize("length", [0, 126, 127, 128, 254, 255, 256, 16_510, 16_511])
+def test_another_decoder_reads_our_blocks(length: int) -> None:
+    """Goal: all lengths are right. Method: those at which a length needs another byte."""
+    fields = [(":path", "/é"), ("x-long", "v" * length), ("n" * 200, "")]
+    decoded = hpack.Decoder().decode(encode_block(fields), True)
+    assert decoded == [(name.encode(), value.encode(), False) for name, value in fields]

@@ -7,6 +7,7 @@ import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded, StreamReset
+from h2.settings import SettingCodes
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -242,3 +243,13 @@ def test_no_more_than_the_window_is_taken(given_back: int) -> None:
     with pytest.raises(Http2Violation) as caught:
         client.receive(frame(FrameType.DATA, b"x", stream=1))
     assert caught.value.code is ErrorCode.FLOW_CONTROL_ERROR
+
+
+def test_a_server_may_shrink_its_table_of_headers() -> None:
+    """Goal: the client confirms the new size. Method: a server that insists on that."""
+    pair = Pair()
+    pair.server.update_settings({SettingCodes.HEADER_TABLE_SIZE: 100})
+    pair.to_client()
+    for _ in range(2):
+        pair.client.open_stream(FIELDS)
+        assert isinstance(pair.to_server()[-1], RequestReceived)

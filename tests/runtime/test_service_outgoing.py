@@ -19,12 +19,12 @@ def test_bytes_leave_in_their_order() -> None:
             piece = rng.randbytes(rng.choice((0, 1, 100, COPIED_BYTES_MAX, LARGE)))
             out.add(piece)
             added += piece
-            assert len(out) == len(added) - len(taken)
+            assert out.size_bytes == len(added) - len(taken)
             taken += out.take(rng.choice((1, 5000, LARGE * 2)))
         while data := out.take(16_384):
             taken += data
         assert taken == added
-        assert len(out) == 0
+        assert out.size_bytes == 0
 
 
 def test_small_pieces_leave_together() -> None:
@@ -53,5 +53,5 @@ def test_cleared_bytes_are_forgotten() -> None:
     out = Outgoing()
     out.add(bytes(LARGE))
     out.clear()
-    assert len(out) == 0
+    assert out.size_bytes == 0
     assert out.take(1) == b""

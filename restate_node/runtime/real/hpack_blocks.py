@@ -1,16 +1,45 @@
-"""Whether a block of compressed headers (RFC 7541) is whole.
+"""Blocks of headers in HTTP/2 (RFC 7541): encodes them, and checks whether they are whole.
 
-`jh2` reads beyond the end of an incomplete block. It then panics, and Rust prints that with a stack
-on standard error, before Python can catch it. So this module first checks the lengths within a
-block. Most heads of services refer to headers that were sent before, one byte each.
+The encoder writes plain literals, without the table and Huffman codes. That makes a request
+about 250 bytes longer. In return the bytes of a field are the same in all requests, and are cached.
+
+`jh2` decodes, and reads beyond the end of an incomplete block. It then panics, and Rust prints that
+with a stack on standard error, before Python can catch it. So `is_whole` first checks the lengths
+within a block. Most heads of services refer to headers that were sent before, one byte each.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
+NO_TABLE: Final = b"\x20"
+"""At the start of a block, this sets the size of the table to 0."""
+CACHED_FIELDS_MAX: Final = 128
 _CONTINUES: Final = 0x80
 """This bit in a byte of a number means that another byte follows."""
+
+
+def encode_block(fields: Iterable[tuple[str, str]]) -> bytes:
+    """The block for these names and values."""
+    return b"".join(map(_encode_field, fields))
+
+
+@lru_cache(maxsize=CACHED_FIELDS_MAX)
+def _encode_field(field: tuple[str, str]) -> bytes:
+    name, value = field[0].encode(), field[1].encode()
+    return b"".join((b"\0", _encode_length(len(name)), name, _encode_length(len(value)), value))
+
+
+def _encode_length(length: int) -> bytes:
+    if length < 0x7F:
+        return length.to_bytes()
+    digits, rest = [0x7F], length - 0x7F
+    while rest >= _CONTINUES:
+        digits.append(rest & 0x7F | _CONTINUES)
+        rest >>= 7
+    return bytes((*digits, rest))
 
 
 def is_whole(block: bytes) -> bool:

@@ -36,9 +36,9 @@ from restate_node.runtime.services import (
     ResponseHead,
     ServiceError,
 )
+from restate_node.runtime.timeouts import Timeouts
 
 LAST_CHUNK: Final = b"0\r\n\r\n"
-NOT_IN_A_HEAD: Final = frozenset("\r\n\0")
 FRAMING: Final = frozenset({"connection", "content-length", "host", "transfer-encoding"})
 """Headers that are decided here."""
 CLOSED_WHILE_IDLE_S: Final = 0.25
@@ -61,7 +61,7 @@ class Http1Stream(ServiceStream):
 
     @property
     def backlog_bytes(self) -> int:
-        return len(self.out) + self._connection.socket_backlog_bytes(self)
+        return self.out.size_bytes + self._connection.socket_backlog_bytes(self)
 
     def send(self, data: bytes) -> None:
         assert not self.finished
@@ -75,13 +75,13 @@ class Http1Stream(ServiceStream):
             self._connection.flush_soon()
 
     def release(self) -> None:
-        self.release_within(self._connection.options.release_timeout_ms)
+        self.release_within(self._connection.options.release_timeout_ms, self._connection.timeouts)
 
     def abort(self) -> None:
         self._connection.cancel(self)
 
     def _must_wait(self) -> bool:
-        return len(self.out) > self._connection.options.backlog_high_bytes
+        return self.out.size_bytes > self._connection.options.backlog_high_bytes
 
     def _taken(self, flow_bytes: int) -> None:
         self._connection.taken(self)
@@ -95,8 +95,11 @@ class Http1Connection(asyncio.Protocol):
         self.options = options
         self._pool = pool
         self._loop = asyncio.get_running_loop()
+        self.timeouts = Timeouts(self._loop)
         self._transport: asyncio.Transport | None = None
         self._stream: Http1Stream | None = None
+        self.room = 0
+        """1 while the connection is open and idle. A pool reads it from hundreds for one call."""
         self._parser = HttpResponseParser(self)
         self._used = self._was_idle = False
         self._opened_at = 0.0
@@ -108,7 +111,6 @@ class Http1Connection(asyncio.Protocol):
         self._head_bytes = 0
         self._has_length = self._interim = self._reading_paused = False
         """`_has_length`: the body says where it ends. `_interim`: a 1xx head, another follows."""
-        self._idle: asyncio.TimerHandle | None = None
         self._idle_timeout_s = options.idle_timeout_ms / 1000
 
     # ------------------------------------------------------------ ServiceConnection
@@ -117,10 +119,6 @@ class Http1Connection(asyncio.Protocol):
     def capacity(self) -> int:
         return 1
 
-    @property
-    def room(self) -> int:
-        return int(self._transport is not None and self._stream is None)
-
     async def ready(self) -> None:
         """Returns at once: the connection is usable as soon as it is open."""
         if self._transport is None:
@@ -128,12 +126,12 @@ class Http1Connection(asyncio.Protocol):
 
     def open_stream(self, head: RequestHead) -> Http1Stream:
         assert self.room
-        texts = (head.method, head.path, *(text for field in head.headers for text in field))
-        if any(NOT_IN_A_HEAD & set(text) for text in texts):
+        text = head.method + head.path + "".join(map("".join, head.headers))
+        if "\r" in text or "\n" in text or "\0" in text:
             detail = "a header of the request contains a line break"
             raise self.peer.unreachable(FailureCause.PROTOCOL, detail)
-        if self._idle is not None:
-            self._idle.cancel()
+        self.room = 0
+        self.timeouts.cancel(self._close_idle)
         if self._used:
             self._parser = HttpResponseParser(self)
         self._was_idle, self._used = self._used, True
@@ -192,17 +190,17 @@ class Http1Connection(asyncio.Protocol):
             parts.extend(
                 (f"{len(body):x}\r\n".encode(), body, b"\r\n") if self._chunked else (body,)
             )
-        if stream.finished and not stream.out:
+        if stream.finished and not stream.out.size_bytes:
             self._request_sent = True
             if self._chunked:
                 parts.append(LAST_CHUNK)
         if parts:
             self._transport.write(b"".join(parts))
-        if len(stream.out) <= self.options.backlog_low_bytes:
+        if stream.out.size_bytes <= self.options.backlog_low_bytes:
             stream.wake()
         if self._request_sent:
             self._through_perhaps()
-        elif stream.out and not self._write_paused:
+        elif stream.out.size_bytes and not self._write_paused:
             self.flush_soon()
 
     def _request_head(self, stream: Http1Stream) -> bytes:
@@ -212,8 +210,8 @@ class Http1Connection(asyncio.Protocol):
         lines += [f"{name}: {value}" for name, value in head.headers if name not in FRAMING]
         if self._chunked:
             lines.append("transfer-encoding: chunked")
-        elif stream.out or head.method not in ("GET", "HEAD"):
-            lines.append(f"content-length: {len(stream.out)}")
+        elif stream.out.size_bytes or head.method not in ("GET", "HEAD"):
+            lines.append(f"content-length: {stream.out.size_bytes}")
         return "\r\n".join([*lines, "", ""]).encode("latin-1", "replace")
 
     def pause_writing(self) -> None:
@@ -229,6 +227,7 @@ class Http1Connection(asyncio.Protocol):
         # uvloop's transports have the methods but not the base class.
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(self.options.write_bytes_max)
+        self.room = 1
 
     def data_received(self, data: bytes) -> None:
         stream = self._stream
@@ -315,8 +314,12 @@ class Http1Connection(asyncio.Protocol):
         if not self._parser.should_keep_alive():
             self._lost(self.peer.broken(FailureCause.CLOSED, "the service closes after this"))
             return
-        self._idle = self._loop.call_later(self._idle_timeout_s, self.close, "connection was idle")
+        self.room = 1
+        self.timeouts.set(self._idle_timeout_s, self._close_idle)
         self._pool.room_changed()
+
+    def _close_idle(self) -> None:
+        self.close("connection was idle")
 
     def _free_socket(self, stream: Http1Stream) -> None:
         """Free the socket for the next exchange. The stream keeps the bytes that it received."""
@@ -332,8 +335,8 @@ class Http1Connection(asyncio.Protocol):
         if transport is None:
             return
         transport.abort() if at_once else transport.close()
-        if self._idle is not None:
-            self._idle.cancel()
+        self.room = 0
+        self.timeouts.cancel(self._close_idle)
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.failed(error)

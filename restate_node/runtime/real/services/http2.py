@@ -33,7 +33,6 @@ from restate_node.runtime.real.services.http2_client import (
     WINDOW_BYTES,
     Data,
     Ended,
-    Event,
     Goaway,
     Head,
     Http2Client,
@@ -58,6 +57,7 @@ from restate_node.runtime.services import (
     ResponseHead,
     ServiceError,
 )
+from restate_node.runtime.timeouts import Timeouts
 
 PING: Final = b"restate!"
 USE_HTTP_1_1: Final = "the service does not speak HTTP/2: register it with use_http_11"
@@ -66,7 +66,15 @@ USE_HTTP_1_1: Final = "the service does not speak HTTP/2: register it with use_h
 class Http2Stream(ServiceStream):
     """One exchange."""
 
-    __slots__ = ("_connection", "finished", "is_queued", "number", "out", "uncredited_bytes")
+    __slots__ = (
+        "_connection",
+        "finished",
+        "is_open",
+        "is_queued",
+        "number",
+        "out",
+        "uncredited_bytes",
+    )
 
     def __init__(self, connection: Http2Connection, number: int) -> None:
         super().__init__(connection.peer)
@@ -75,16 +83,18 @@ class Http2Stream(ServiceStream):
         self.out = Outgoing()
         self.finished = False
         """Nothing follows what is in `out`."""
+        self.is_open = True
+        """False once the connection has forgotten the stream."""
         self.is_queued = False
         self.uncredited_bytes = 0
 
     @property
     def backlog_bytes(self) -> int:
-        return len(self.out)
+        return self.out.size_bytes
 
     def send(self, data: bytes) -> None:
         assert not self.finished
-        if self._connection.is_open(self):
+        if self.is_open:
             self.out.add(data)
             self._connection.wants_to_send(self)
 
@@ -94,9 +104,11 @@ class Http2Stream(ServiceStream):
             self._connection.wants_to_send(self)
 
     def release(self) -> None:
-        self.release_within(self._connection.options.release_timeout_ms)
+        self.release_within(self._connection.options.release_timeout_ms, self._connection.timeouts)
 
     def abort(self) -> None:
+        if not self.is_open:
+            return
         if self.ended:
             # The service has answered without the rest of the request: no reason for a reset.
             self.out.clear()
@@ -106,7 +118,7 @@ class Http2Stream(ServiceStream):
 
     def _must_wait(self) -> bool:
         # Above the high-water mark, the connection checks the low-water mark when it sends.
-        return len(self.out) > self._connection.options.backlog_high_bytes
+        return self.out.size_bytes > self._connection.options.backlog_high_bytes
 
     def _taken(self, flow_bytes: int) -> None:
         self.uncredited_bytes += flow_bytes
@@ -122,9 +134,16 @@ class Http2Connection(asyncio.Protocol):
         self.options = options
         self._pool = pool
         self._loop = asyncio.get_running_loop()
+        self.timeouts = Timeouts(self._loop)
         self._transport: asyncio.Transport | None = None
         self._client = Http2Client(options.stream_window_bytes, options.response_head_bytes_max)
         self._streams: dict[int, Http2Stream] = {}
+        self.capacity = 0
+        """Known once the peer has sent its settings."""
+        self._origin = (":scheme", peer.uri.scheme), (":authority", peer.uri.authority)
+        self._last_fields: list[RawField] = []
+        self._last_head: ResponseHead | None = None
+        """Made of `_last_fields`. Most responses of a service have the same head."""
         self._opened_count = 0
         self._sending: deque[Http2Stream] = deque()
         self._blocked: dict[Http2Stream, None] = {}
@@ -144,14 +163,9 @@ class Http2Connection(asyncio.Protocol):
     # ------------------------------------------------------------ ServiceConnection
 
     @property
-    def capacity(self) -> int:
-        return min(self._client.streams_max, self.options.streams_max)
-
-    @property
     def room(self) -> int:
-        if self._leaving or not self._ready.done():
-            return 0
-        return max(0, self.capacity - len(self._streams))
+        free = self.capacity - len(self._streams)
+        return 0 if self._leaving or free < 0 else free
 
     @property
     def is_asking(self) -> bool:
@@ -167,13 +181,7 @@ class Http2Connection(asyncio.Protocol):
 
     def open_stream(self, head: RequestHead) -> Http2Stream:
         assert self.room > 0
-        fields = [
-            (":method", head.method),
-            (":scheme", self.peer.uri.scheme),
-            (":authority", self.peer.uri.authority),
-            (":path", head.path),
-            *head.headers,
-        ]
+        fields = [(":method", head.method), *self._origin, (":path", head.path), *head.headers]
         # Hypercorn loses its connection when a body ends, even an empty one, after the answer.
         has_no_body = head.method == "GET"
         number = self._client.open_stream(fields, has_no_body)
@@ -192,26 +200,21 @@ class Http2Connection(asyncio.Protocol):
 
     # ------------------------------------------------------------ for streams
 
-    def is_open(self, stream: Http2Stream) -> bool:
-        return self._streams.get(stream.number) is stream
-
     def wants_to_send(self, stream: Http2Stream) -> None:
-        if self.is_open(stream) and not stream.is_queued:
+        if stream.is_open and not stream.is_queued:
             stream.is_queued = True
             self._sending.append(stream)
             self._flush_soon()
 
     def cancel(self, stream: Http2Stream) -> None:
-        """RST_STREAM, unless both sides have finished."""
-        if not self.is_open(stream):
-            return
+        """Reset an open stream."""
         self._reset(stream, ErrorCode.CANCEL)
         stream.failed(self.peer.broken(FailureCause.ABORTED, "the exchange was aborted"))
 
     def give_back(self, stream: Http2Stream) -> None:
         """Extend the stream's window by the bytes that the caller has taken."""
         count, stream.uncredited_bytes = stream.uncredited_bytes, 0
-        if stream.is_over or not self.is_open(stream):
+        if stream.is_over or not stream.is_open:
             return
         self._client.give_back(count, stream.number)
         self._flush_soon()
@@ -239,10 +242,10 @@ class Http2Connection(asyncio.Protocol):
     def _send_frame(self, stream: Http2Stream) -> int:
         """Send one frame of a stream, and queue the stream again. Returns the bytes sent."""
         stream.is_queued = False
-        if not self.is_open(stream):
+        if not stream.is_open:
             return 0
         out, client, number = stream.out, self._client, stream.number
-        if not out:
+        if not out.size_bytes:
             if stream.finished:
                 client.send_data(number, b"", last=True)
                 self._sent_all(stream)
@@ -251,15 +254,15 @@ class Http2Connection(asyncio.Protocol):
         if size_max <= 0:
             self._blocked[stream] = None
             return 0
-        was_high = len(out) > self.options.backlog_low_bytes
+        was_high = out.size_bytes > self.options.backlog_low_bytes
         data = out.take(size_max)
-        last = stream.finished and not out
+        last = stream.finished and not out.size_bytes
         client.send_data(number, data, last)
-        if was_high and len(out) <= self.options.backlog_low_bytes:
+        if was_high and out.size_bytes <= self.options.backlog_low_bytes:
             stream.wake()
         if last:
             self._sent_all(stream)
-        elif out:
+        elif out.size_bytes:
             stream.is_queued = True
             self._sending.append(stream)
         return len(data)
@@ -303,22 +306,25 @@ class Http2Connection(asyncio.Protocol):
             self._violated(data, violation)
             return
         for event in events:
-            self._happened(event)
-        self._flush_soon()
+            # Each exchange has these three, and `match` is slow.
+            if isinstance(event, Data):
+                self._data(event)
+            elif isinstance(event, Head):
+                self._head(event)
+            elif isinstance(event, Ended):
+                self._end(event.stream)
+            else:
+                self._control(event)
+        if self._client.has_data_to_send:
+            self._flush_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:
         cause = FailureCause.GOAWAY if self._farewell else FailureCause.CLOSED
         detail = "the service closed the connection" if exc is None else f"connection lost: {exc}"
         self._lost(self.peer.broken(cause, self._farewell or detail))
 
-    def _happened(self, event: Event) -> None:
+    def _control(self, event: Reset | Window | SettingsChanged | Pong | Goaway) -> None:
         match event:
-            case Head(number, fields):
-                self._head(number, fields)
-            case Data():
-                self._data(event)
-            case Ended(number):
-                self._end(number)
             case Reset(number, code):
                 self._was_reset(number, code)
             case Window(number):
@@ -332,22 +338,18 @@ class Http2Connection(asyncio.Protocol):
             case _:
                 assert_never(event)
 
-    def _head(self, number: int, raw_fields: list[RawField]) -> None:
-        stream = self._streams.get(number)
+    def _head(self, event: Head) -> None:
+        stream = self._streams.get(event.stream)
         if stream is None:
             return
-        status, fields = 0, list[tuple[str, str]]()
-        for name, value, _ in raw_fields:
-            if name == b":status" and value.isdigit():
-                status = int(value)
-            elif not name.startswith(b":"):
-                fields.append((name.decode("latin-1"), value.decode("latin-1")))
-        if not 100 <= status <= 999:
+        if event.fields != self._last_fields:
+            self._last_fields, self._last_head = event.fields, _response_head(event.fields)
+        if self._last_head is None:
             self._reset(stream, ErrorCode.PROTOCOL_ERROR)
             detail = "response without a status"
             stream.failed(self.peer.broken(FailureCause.PROTOCOL, detail))
             return
-        stream.head_received(ResponseHead(status, tuple(fields), HttpVersion.HTTP_2))
+        stream.head_received(self._last_head)
 
     def _data(self, event: Data) -> None:
         count = event.flow_bytes
@@ -364,7 +366,7 @@ class Http2Connection(asyncio.Protocol):
         if stream is None:
             return
         stream.end_received()
-        if stream.finished and not stream.out and not stream.is_queued:
+        if stream.finished and not stream.out.size_bytes and not stream.is_queued:
             self._forget(stream)
 
     def _was_reset(self, number: int, code: int) -> None:
@@ -394,6 +396,7 @@ class Http2Connection(asyncio.Protocol):
             self.wants_to_send(stream)
 
     def _settings(self) -> None:
+        self.capacity = min(self._client.streams_max, self.options.streams_max)
         if not self._ready.done() and self._client.streams_max > 0:
             self._ready.set_result(None)
         self._unblock()
@@ -435,6 +438,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _forget(self, stream: Http2Stream) -> None:
         """The stream is over in both directions, or reset."""
+        stream.is_open = False
         self._streams.pop(stream.number, None)
         self._blocked.pop(stream, None)
         stream.out.clear()
@@ -466,6 +470,7 @@ class Http2Connection(asyncio.Protocol):
         self._sending.clear()
         self._blocked.clear()
         for stream in streams.values():
+            stream.is_open = False
             # One error each: raised in many tasks, one would gather all their tracebacks.
             stream.failed(self.peer.broken(error.cause, error.detail))
             stream.out.clear()
@@ -504,3 +509,14 @@ class Http2Connection(asyncio.Protocol):
         self._ping_sent = self._loop.time()
         self._client.ping(PING)
         self._flush_soon()
+
+
+def _response_head(raw_fields: list[RawField]) -> ResponseHead | None:
+    """None if the fields have no valid status."""
+    status, fields = 0, list[tuple[str, str]]()
+    for name, value, _ in raw_fields:
+        if name == b":status" and value.isdigit():
+            status = int(value)
+        elif not name.startswith(b":"):
+            fields.append((name.decode("latin-1"), value.decode("latin-1")))
+    return ResponseHead(status, tuple(fields), HttpVersion.HTTP_2) if 100 <= status <= 999 else None

@@ -1,5 +1,5 @@
 """The client's side of one HTTP/2 connection, as far as services need it: frames in, frames out,
-no I/O. Header compression is `jh2`'s, in Rust.
+no I/O. `jh2` decodes the headers, in Rust.
 
     receive ─▶ bytes ─▶ frames ─▶ what happened: Head, Data, Ended, Reset, Window, Goaway …
     send_… ───▶ frames ─▶ data_to_send ─▶ the socket, once in a turn of the loop
@@ -23,13 +23,14 @@ Driven by `http2`.
 # pyright: reportMissingTypeStubs=false
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from struct import Struct
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
+import msgspec
 from jh2 import _hazmat as hpack
 
-from restate_node.runtime.real.hpack_blocks import is_whole
+from restate_node.runtime.real.hpack_blocks import NO_TABLE, encode_block, is_whole
 from restate_node.runtime.real.http2_codes import ErrorCode, Flag, FrameType, Setting
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -40,6 +41,8 @@ WINDOW_BYTES_MAX: Final = 2**31 - 1
 STREAM_ID_MASK: Final = 0x7FFF_FFFF
 STREAMS_MAX: Final = 2**31 - 1
 """The limit for streams until the peer announces its own."""
+TABLE_BYTES: Final = 4096
+"""The size of the table of headers, until the peer announces its own."""
 HEADER_BYTES: Final = 9
 PING_BYTES: Final = 8
 
@@ -52,14 +55,14 @@ RawField: TypeAlias = tuple[bytes, bytes, bool]
 """Name, value, and whether it is sensitive: the encoder must not put it into its table."""
 
 
-class Head(NamedTuple):
+class Head(msgspec.Struct, frozen=True):
     """The response begins. Informational responses and trailers make no event."""
 
     stream: int
     fields: list[RawField]
 
 
-class Data(NamedTuple):
+class Data(msgspec.Struct, frozen=True):
     """`flow_bytes` is what flow control counts: padding too."""
 
     stream: int
@@ -67,34 +70,34 @@ class Data(NamedTuple):
     flow_bytes: int
 
 
-class Ended(NamedTuple):
+class Ended(msgspec.Struct, frozen=True):
     """The peer has ended its side of the stream."""
 
     stream: int
 
 
-class Reset(NamedTuple):
+class Reset(msgspec.Struct, frozen=True):
     """The peer has reset the stream."""
 
     stream: int
     code: int
 
 
-class Window(NamedTuple):
+class Window(msgspec.Struct, frozen=True):
     """More may be sent on the stream; 0: on the connection."""
 
     stream: int
 
 
-class SettingsChanged(NamedTuple):
+class SettingsChanged(msgspec.Struct, frozen=True):
     """The peer has sent new settings. Its limits may have changed, and the windows of streams."""
 
 
-class Pong(NamedTuple):
+class Pong(msgspec.Struct, frozen=True):
     """The peer has answered a ping."""
 
 
-class Goaway(NamedTuple):
+class Goaway(msgspec.Struct, frozen=True):
     """The peer is leaving, and does not process streams above `last_stream`."""
 
     last_stream: int
@@ -139,7 +142,10 @@ class Http2Client:
         """The largest payload that this side sends; the peer's limit allows it."""
         self._stream_window = stream_window_bytes
         self._head_bytes_max = head_bytes_max
-        self._encoder = hpack.Encoder()
+        self._table_update = b""
+        """Begins the next request: a peer that has shrunk its table expects a confirmation."""
+        self._checked_block = b""
+        """The last block of the peer. The next one is usually equal, and needs no check then."""
         self._decoder = hpack.Decoder(head_bytes_max)
         self._streams: dict[int, _Stream] = {}
         self._next_stream = 1
@@ -152,6 +158,10 @@ class Http2Client:
         """Stream, flags and block of a head whose last CONTINUATION has not arrived."""
 
     # ------------------------------------------------------------ sending
+
+    @property
+    def has_data_to_send(self) -> bool:
+        return bool(self._out)
 
     def data_to_send(self) -> bytes:
         """All frames since the last call."""
@@ -168,12 +178,12 @@ class Http2Client:
         self._out.append(PREFACE)
         self._frame(FrameType.SETTINGS, 0, 0, b"".join(_SETTING.pack(*one) for one in settings))
 
-    def open_stream(self, fields: list[tuple[str, str]], last: bool = False) -> int:
+    def open_stream(self, fields: Iterable[tuple[str, str]], last: bool = False) -> int:
         """Begin a request, and return its stream number. `last`: it has no body."""
         number, self._next_stream = self._next_stream, self._next_stream + 2
         stream = _Stream(self._their_stream_window, self._stream_window)
         self._streams[number], stream.finished = stream, last
-        block = self._encoder.encode([(n.encode(), v.encode(), False) for n, v in fields])
+        block, self._table_update = self._table_update + encode_block(fields), b""
         kind, size, ends = FrameType.HEADERS, self.frame_bytes_max, Flag.END_STREAM if last else 0
         while len(block) > size:
             self._frame(kind, ends, number, block[:size])
@@ -301,8 +311,9 @@ class Http2Client:
 
     def _whole_head(self, flags: int, number: int, block: bytes, events: list[Event]) -> None:
         """Decode a header block, even for a closed stream: it may change the HPACK table."""
-        if not is_whole(block):
+        if block != self._checked_block and not is_whole(block):
             raise Http2Violation(ErrorCode.COMPRESSION_ERROR, "incomplete header block")
+        self._checked_block = block
         try:
             fields: Any = self._decoder.decode(block, True)
         except (hpack.HPACKError, hpack.OversizedHeaderListError) as error:
@@ -344,8 +355,8 @@ class Http2Client:
 
     def _set(self, name: int, value: int) -> None:
         match name:
-            case Setting.HEADER_TABLE_SIZE:
-                self._encoder.header_table_size = min(value, self._encoder.header_table_size)
+            case Setting.HEADER_TABLE_SIZE if value < TABLE_BYTES:
+                self._table_update = NO_TABLE
             case Setting.MAX_CONCURRENT_STREAMS:
                 self.streams_max = value
             case Setting.MAX_FRAME_SIZE:
@@ -437,4 +448,4 @@ def _unpadded(payload: bytes) -> bytes:
 
 
 def _is_informational(fields: list[RawField]) -> bool:
-    return any(name == b":status" and value[:1] == b"1" for name, value, _ in fields[:1])
+    return bool(fields) and fields[0][0] == b":status" and fields[0][1][:1] == b"1"

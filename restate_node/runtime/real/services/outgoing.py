@@ -9,7 +9,6 @@ of its own, which `take` cuts into frames.
 
 from __future__ import annotations
 
-from collections import deque
 from typing import Final
 
 COPIED_BYTES_MAX: Final = 64 * 1024
@@ -19,19 +18,16 @@ COPIED_BYTES_MAX: Final = 64 * 1024
 class Outgoing:
     """The send buffer of one exchange."""
 
-    __slots__ = ("_parts", "_size")
+    __slots__ = ("_parts", "size_bytes")
 
     def __init__(self) -> None:
-        self._parts: deque[bytearray | memoryview] = deque()
-        self._size = 0
-
-    def __len__(self) -> int:
-        return self._size
+        self._parts: list[bytearray | memoryview] = []
+        self.size_bytes = 0
 
     def add(self, data: bytes) -> None:
         """Append data to the buffer."""
         parts = self._parts
-        self._size += len(data)
+        self.size_bytes += len(data)
         if len(data) > COPIED_BYTES_MAX:
             parts.append(memoryview(data))
         elif parts and isinstance(last := parts[-1], bytearray):
@@ -44,11 +40,12 @@ class Outgoing:
         if not self._parts:
             return b""
         first = self._parts[0]
+        if len(first) <= bytes_max:
+            self.size_bytes -= len(first)
+            return bytes(self._parts.pop(0))
         taken = bytes(memoryview(first)[:bytes_max])
-        self._size -= len(taken)
-        if len(taken) == len(first):
-            self._parts.popleft()
-        elif isinstance(first, bytearray):
+        self.size_bytes -= bytes_max
+        if isinstance(first, bytearray):
             del first[:bytes_max]
         else:
             self._parts[0] = first[bytes_max:]
@@ -57,4 +54,4 @@ class Outgoing:
     def clear(self) -> None:
         """Drop the buffered bytes."""
         self._parts.clear()
-        self._size = 0
+        self.size_bytes = 0

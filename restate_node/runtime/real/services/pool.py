@@ -51,6 +51,8 @@ class ServicePool:
         meters: Meters | None = None,
     ) -> None:
         self.peer = peer
+        self.headers = options.additional_headers + peer.credentials
+        """Each request to this address ends with them."""
         self._options = options
         self._security = security
         self._connections: list[ServiceConnection] = []

@@ -10,7 +10,6 @@ Driven by `http1` and `http2`; `pool` hands out the streams.
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -25,6 +24,7 @@ from restate_node.runtime.services import (
     ServiceError,
     ServiceUnreachable,
 )
+from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.waiters import Waiters
 
 MEBIBYTE = 1024 * 1024
@@ -96,6 +96,13 @@ class Peer:
         """The address to connect to: the proxy if there is one, else the service."""
         return self.uri if self.proxy is None else self.proxy
 
+    @property
+    def credentials(self) -> Headers:
+        """The headers for the passwords in the addresses of service and proxy."""
+        for_proxy = None if self.proxy is None else self.proxy.authorization
+        both = ("authorization", self.uri.authorization), ("proxy-authorization", for_proxy)
+        return tuple((name, value) for name, value in both if value)
+
     def unreachable(self, cause: FailureCause, detail: str) -> ServiceUnreachable:
         return ServiceUnreachable(self.address, cause, self._located(detail))
 
@@ -112,11 +119,12 @@ class ServiceStream:
     __slots__ = (
         "_chunks",
         "_chunks_bytes",
-        "_ended",
         "_error",
         "_head",
         "_release",
         "_waiters",
+        "ended",
+        "is_over",
         "peer",
     )
 
@@ -126,10 +134,13 @@ class ServiceStream:
         self._chunks: list[bytes] = []
         self._chunks_bytes = 0
         """As the peer's flow control counts them."""
-        self._ended = False
+        self.ended = False
+        """Whether the whole response has arrived."""
+        self.is_over = False
+        """Nothing more will be received."""
         self._error: ServiceError | None = None
         self._waiters = Waiters()
-        self._release: asyncio.TimerHandle | None = None
+        self._release: Timeouts | None = None
         """Set by `release`: the caller does not read the rest of the response."""
 
     # ------------------------------------------------------------ for callers
@@ -145,7 +156,7 @@ class ServiceStream:
         while not self._chunks:
             if self._error is not None:
                 raise self._error.with_traceback(None)
-            if self._ended:
+            if self.ended:
                 return b""
             await self._waiters.wait()
         chunks, self._chunks = self._chunks, []
@@ -157,27 +168,17 @@ class ServiceStream:
         while self._must_wait():
             await self._waiters.wait()
 
-    def release_within(self, timeout_ms: int) -> None:
+    def release_within(self, timeout_ms: int, timeouts: Timeouts) -> None:
         """`release` of the port; the subclass knows the limit."""
         if self.is_over:
             self.abort()
             return
         if self._release is not None:
             return
-        loop = asyncio.get_running_loop()
-        self._release = loop.call_later(timeout_ms / 1000, self.abort)
+        self._release = timeouts
+        timeouts.set(timeout_ms / 1000, self.abort)
         self.finish()
         self._drop()
-
-    @property
-    def ended(self) -> bool:
-        """Whether the whole response has arrived."""
-        return self._ended
-
-    @property
-    def is_over(self) -> bool:
-        """Nothing more will be received."""
-        return self._ended or self._error is not None
 
     @property
     def has_head(self) -> bool:
@@ -214,7 +215,7 @@ class ServiceStream:
 
     def head_received(self, head: ResponseHead) -> None:
         self._head = head
-        self.wake()
+        self._waiters.wake()
 
     def bytes_received(self, data: bytes, flow_bytes: int) -> None:
         """`flow_bytes` is what flow control counts: padding too."""
@@ -223,10 +224,10 @@ class ServiceStream:
         self._chunks_bytes += flow_bytes
         if self._release is not None:
             self._drop()
-        self.wake()
+        self._waiters.wake()
 
     def end_received(self) -> None:
-        self._ended = True
+        self.ended = True
         self._over()
 
     def failed(self, error: ServiceError) -> None:
@@ -236,9 +237,10 @@ class ServiceStream:
             self._over()
 
     def _over(self) -> None:
+        self.is_over = True
         if self._release is not None:
-            self._release.cancel()
-        self.wake()
+            self._release.cancel(self.abort)
+        self._waiters.wake()
 
     def _drop(self) -> None:
         self._chunks.clear()

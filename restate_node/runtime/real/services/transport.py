@@ -181,16 +181,8 @@ class RealServiceTransport:
         """See the port."""
         assert head.path.startswith("/")
         pool = self._pools.get(address) or self._add_pool(address)
-        headers = (
-            *head.headers,
-            *self._signer.headers(head.path, head.key),
-            *self._options.additional_headers,
-        )
         uri = pool.peer.uri
-        if uri.authorization:
-            headers = (*headers, ("authorization", uri.authorization))
-        if pool.peer.proxy is not None and pool.peer.proxy.authorization:
-            headers = (*headers, ("proxy-authorization", pool.peer.proxy.authorization))
+        headers = head.headers + self._signer.headers(head.path, head.key) + pool.headers
         full = RequestHead(head.method, f"{uri.prefix}{head.path}{uri.query}", headers)
         asked_s = monotonic()
         stream = await pool.stream(full)
@@ -260,6 +252,7 @@ class _RepeatedOnce:
         "_finished",
         "_head",
         "_kept",
+        "_kept_room_bytes",
         "_pool",
         "_repeating",
         "_stream",
@@ -277,16 +270,20 @@ class _RepeatedOnce:
         self._pool = pool
         self._head = head
         self._stream = stream
-        self._kept: _Kept | None = _Kept(kept_bytes_max)
+        self._kept: list[bytes] | None = []
         """What was sent; None when it cannot or need not be sent again."""
+        self._kept_room_bytes = kept_bytes_max
         self._finished = False
         self._repeating: asyncio.Lock | None = None
         self._durations: Summary | None = durations
         self.opened_s = monotonic()
 
     def send(self, data: bytes) -> None:
-        if self._kept is not None and not self._kept.add(data):
+        self._kept_room_bytes -= len(data)
+        if self._kept_room_bytes < 0:
             self._kept = None
+        elif self._kept is not None:
+            self._kept.append(data)
         self._stream.send(data)
 
     @property
@@ -357,28 +354,11 @@ class _RepeatedOnce:
                 stream.abort()
                 raise error
             self._stream = stream
-            if kept.data:
-                stream.send(bytes(kept.data))
+            if kept:
+                stream.send(b"".join(kept))
             if self._finished:
                 stream.finish()
 
-    def _take_kept(self) -> _Kept | None:
+    def _take_kept(self) -> list[bytes] | None:
         kept, self._kept = self._kept, None
         return kept
-
-
-class _Kept:
-    """Bytes of a request, up to a limit."""
-
-    __slots__ = ("_bytes_max", "data")
-
-    def __init__(self, bytes_max: int) -> None:
-        self.data = bytearray()
-        self._bytes_max = bytes_max
-
-    def add(self, data: bytes) -> bool:
-        """Keep the data. Returns False if it exceeds the limit."""
-        if len(self.data) + len(data) > self._bytes_max:
-            return False
-        self.data += data
-        return True
