@@ -10,7 +10,6 @@ A failed attempt is not a failed invocation (`types.invocations.Failure`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 
@@ -76,8 +75,7 @@ class ServiceFrame(NamedTuple):
     payload: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class SessionBegin:
+class SessionBegin(msgspec.Struct, frozen=True):
     """The start of an attempt.
 
     `state` contains the entries that the handler can read without a request. `is_state_partial`

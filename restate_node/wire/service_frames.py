@@ -40,12 +40,14 @@ class FrameDecoder:
     def __init__(self, message_bytes_max: int) -> None:
         self._message_bytes_max = message_bytes_max
         self._pending = bytearray()
+        self._needed_bytes = HEADER_BYTES
+        """The size of the pending frame, or of its header while that is incomplete."""
         self._is_broken = False
 
     @property
     def is_between_frames(self) -> bool:
         """Whether the bytes so far end at the boundary of a frame."""
-        return not self._pending
+        return not (self._pending or self._is_broken)
 
     def receive(self, data: bytes) -> Iterator[ServiceFrame]:
         """Yield the frames that `data` completes. Raises MessageTooLarge on reaching such a frame.
@@ -53,29 +55,24 @@ class FrameDecoder:
         """
         if self._is_broken:
             raise MalformedMessage("an earlier frame of the stream was malformed")
-        self._pending += data
-        start = 0
-        try:
-            while (end := self._end_of_frame(start)) is not None:
-                kind, flags, _ = _HEADER.unpack_from(self._pending, start)
-                with memoryview(self._pending) as view:
-                    payload = bytes(view[start + HEADER_BYTES : end])
-                start = end
-                yield ServiceFrame(kind, flags, payload)
-        finally:
-            del self._pending[:start]
-
-    def _end_of_frame(self, start: int) -> int | None:
-        """Where the frame that begins there ends, if all of it is here."""
-        if len(self._pending) - start < HEADER_BYTES:
-            return None
-        kind, _, length = _HEADER.unpack_from(self._pending, start)
-        if length > self._message_bytes_max:
-            self._is_broken = True
-            del self._pending[start + HEADER_BYTES :]
-            raise MessageTooLarge(
-                f"a message of type {kind:#06x} and {length} bytes: "
-                f"at most {self._message_bytes_max} are taken"
-            )
-        end = start + HEADER_BYTES + length
-        return end if end <= len(self._pending) else None
+        if self._pending:
+            self._pending += data
+            if len(self._pending) < self._needed_bytes:
+                return
+            data = bytes(self._pending)
+            self._pending.clear()
+        start, self._needed_bytes = 0, HEADER_BYTES
+        while (payload_start := start + HEADER_BYTES) <= len(data):
+            kind, flags, length = _HEADER.unpack_from(data, start)
+            if length > self._message_bytes_max:
+                self._is_broken = True
+                raise MessageTooLarge(
+                    f"a message of type {kind:#06x} and {length} bytes: "
+                    f"at most {self._message_bytes_max} are taken"
+                )
+            if payload_start + length > len(data):
+                self._needed_bytes += length
+                break
+            start = payload_start + length
+            yield ServiceFrame(kind, flags, data[payload_start:start])
+        self._pending += data[start:]

@@ -90,6 +90,15 @@ class ValueCutter:
         """The beginning of an incomplete frame that was not passed on."""
         return bytes(self._pending) if self._cutting is None else self._cutting.head[:HEADER_BYTES]
 
+    def is_needless_for(self, data: bytes) -> bool:
+        """Whether the next bytes are small, whole frames. The caller may skip `receive` then."""
+        if self._pending or self._passing_bytes or self._cutting or len(data) > INLINE_BYTES_MAX:
+            return False
+        end = 0
+        while end + HEADER_BYTES <= len(data):
+            end += HEADER_BYTES + decode_head(data, end)[2]
+        return end == len(data)
+
     def receive(self, data: bytes) -> Iterator[bytes | Piece]:
         """The stream with references. The pieces of a value come right before its frame."""
         self._pending += data

@@ -20,9 +20,9 @@ because `protocol` and `wire` do not import each other.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
-from enum import Enum
 from typing import Protocol, TypeAlias
+
+import msgspec
 
 from restate_node.protocol.invocation.awaiting import is_hopeless
 from restate_node.protocol.invocation.own_steps import StepCodec, open_step, suspended_too_soon
@@ -42,8 +42,7 @@ from restate_node.types.attempts import (
 from restate_node.types.journal import FIRST_CUSTOM, AwaitPoint, Entry, MessageType, is_command
 
 
-@dataclass(frozen=True, slots=True)
-class SessionOptions:
+class SessionOptions(msgspec.Struct, frozen=True):
     """Bounds of one conversation."""
 
     message_bytes_max: int = 32 << 20
@@ -52,8 +51,7 @@ class SessionOptions:
     """The opening comes in chunks of whole frames up to this size, or of one larger frame."""
 
 
-@dataclass(frozen=True, slots=True)
-class EntriesProposed:
+class EntriesProposed(msgspec.Struct, frozen=True):
     """Entries for the journal, in order. `acknowledge` are the indexes of the commands for which
     the SDK wants an acknowledgement once they are stored (versions 5 and 6).
     """
@@ -62,27 +60,23 @@ class EntriesProposed:
     acknowledge: list[int]
 
 
-@dataclass(frozen=True, slots=True)
-class Awaiting:
+class Awaiting(msgspec.Struct, frozen=True):
     """A hint: the handler waits for this now (version 7)."""
 
     point: AwaitPoint
 
 
-@dataclass(frozen=True, slots=True)
-class AttemptSuspended:
+class AttemptSuspended(msgspec.Struct, frozen=True):
     """The attempt is over. The next one begins when the await point is runnable."""
 
     point: AwaitPoint
 
 
-@dataclass(frozen=True, slots=True)
-class AttemptEnded:
+class AttemptEnded(msgspec.Struct, frozen=True):
     """The handler has finished. Its outcome is in the Output command."""
 
 
-@dataclass(frozen=True, slots=True)
-class AttemptFailed:
+class AttemptFailed(msgspec.Struct, frozen=True):
     """The attempt is over."""
 
     failure: AttemptFailure
@@ -132,17 +126,6 @@ class ServiceCodec(StepCodec, Protocol):
     def check_command(self, entry: Entry) -> None: ...
 
 
-class _Phase(Enum):
-    """Which sides may still send."""
-
-    NEW = "new"
-    OPEN = "open"
-    """Both sides may send."""
-    LISTENING = "listening"
-    """The SDK may send."""
-    OVER = "over"
-
-
 class Session:
     """The state of one attempt. It is never reused."""
 
@@ -151,52 +134,52 @@ class Session:
     ) -> None:
         version = begin.protocol_version
         assert PROTOCOL_VERSION_MIN <= version <= PROTOCOL_VERSION_MAX, f"version {version}"
-        self._begin = begin
+        self._begin: SessionBegin | None = begin
+        """None after the opening: the journal may be large, and the attempt may run for long."""
+        self._version = version
         self._codec = codec
         self._options = options or SessionOptions()
         self._reader = codec.frame_reader(self._options.message_bytes_max)
-        self._phase = _Phase.NEW
-        self._commands = sum(is_command(entry.kind) for entry in begin.journal)
-        self._runs_to_acknowledge: set[int] = set()
-        self._steps = [entry for entry in begin.journal if entry.kind in _STEP_KINDS]
-        """Run commands and their results, except the results from this attempt."""
-        self._ended_steps: set[int] = set()
-
-    @property
-    def is_over(self) -> bool:
+        self.may_send = False
+        """Whether `notify` and `acknowledge` reach the SDK."""
+        self.is_over = False
         """Whether the session has returned its last event."""
-        return self._phase is _Phase.OVER
-
-    @property
-    def may_send(self) -> bool:
-        """Whether `notify` and `acknowledge` still reach the SDK."""
-        return self._phase is _Phase.OPEN
+        self._runs_to_acknowledge: set[int] = set()
+        self._ended_steps: set[int] = set()
+        self._steps: list[Entry] = []
+        """Run commands and their results, except the results from this attempt."""
+        self._commands = 0
+        for entry in begin.journal:
+            self._commands += is_command(entry.kind)
+            if entry.kind in _STEP_KINDS:
+                self._steps.append(entry)
 
     def opening(self) -> Iterator[bytes]:
         """Start and journal, once, to be sent in this order before anything else. After it an SDK
         that is not bidirectional gets nothing more: the driver ends its request.
         """
-        assert self._phase is _Phase.NEW, "a session opens once"
-        self._phase = _Phase.OPEN if self._begin.is_bidirectional else _Phase.LISTENING
-        pieces = self._opening_pieces(self._begin)
-        # The journal may be large, and the attempt may run for long.
-        self._begin = replace(self._begin, journal=(), state=())
-        return _chunks(pieces, self._options.chunk_bytes)
+        begin, self._begin = self._begin, None
+        assert begin is not None, "a session opens once"
+        self.may_send = begin.is_bidirectional
+        return self._chunks(begin)
 
     def receive(self, data: bytes) -> list[SessionEvent]:
         """Process bytes of the SDK. Returns at most one Proposed, then at most one other event."""
-        assert self._phase is not _Phase.NEW, "an SDK does not speak first"
+        assert self._begin is None, "an SDK does not speak first"
         if self.is_over:
             return []
-        batch = _Batch()
+        batch, last = EntriesProposed([], []), None
         try:
             for frame in self._reader.receive(data):
-                self._take(frame, batch)
+                last = self._take(frame, batch)  # an entry makes an earlier hint obsolete
                 if self.is_over:
                     break
         except MalformedMessage as error:
-            batch.last = self._end(AttemptFailed(violation(error)))
-        return batch.events()
+            last = self._end(AttemptFailed(violation(error)))
+        events: list[SessionEvent] = [batch] if batch.entries else []
+        if last is not None:
+            events.append(last)
+        return events
 
     def stream_ended(self) -> list[SessionEvent]:
         """Process the end or the failure of the SDK's stream."""
@@ -232,51 +215,60 @@ class Session:
 
     def finish(self) -> None:
         """Send nothing more. A waiting SDK suspends when its request ends."""
-        assert self._phase is not _Phase.NEW, "nothing was sent yet"
-        if self._phase is _Phase.OPEN:
-            self._phase = _Phase.LISTENING
+        assert self._begin is None, "nothing was sent yet"
+        self.may_send = False
 
-    def _opening_pieces(self, begin: SessionBegin) -> Iterator[bytes]:
-        yield self._codec.start_frame(begin)
+    def _chunks(self, begin: SessionBegin) -> Iterator[bytes]:
+        """Joins small frames, so that a journal is few writes."""
+        parts = [self._codec.start_frame(begin)]
+        size_bytes = len(parts[0])
         for entry in begin.journal:
-            yield self._codec.entry_head(entry) + entry.payload
+            head = self._codec.entry_head(entry)
+            frame_bytes = len(head) + len(entry.payload)
+            if size_bytes + frame_bytes > self._options.chunk_bytes:
+                yield b"".join(parts)
+                parts.clear()
+                size_bytes = 0
+            parts += head, entry.payload
+            size_bytes += frame_bytes
+        yield b"".join(parts)
 
-    def _take(self, frame: ServiceFrame, batch: _Batch) -> None:
-        kind, _, payload = frame
+    def _take(self, frame: ServiceFrame, batch: EntriesProposed) -> SessionEvent | None:
+        """Add the frame's entry to the batch, or return its event."""
+        kind = frame.kind
         if is_command(kind):
-            self._take_command(frame, batch)
-        elif kind == MessageType.PROPOSE_RUN_COMPLETION:
-            self._take_run_proposal(frame, batch)
-        elif kind == MessageType.AWAITING_ON and self._begin.protocol_version >= _AWAITING_SINCE:
-            batch.last = Awaiting(self._codec.read_awaiting_on(payload))
-        elif kind == MessageType.SUSPENSION:
-            batch.last = self._end(self._suspension(payload))
-        elif kind == MessageType.ERROR:
-            batch.last = self._end(AttemptFailed(self._codec.read_error(payload)))
-        elif kind == MessageType.END:
-            batch.last = self._end(AttemptEnded())
-        else:
-            raise MalformedMessage(f"an SDK does not send messages of type {kind:#06x}")
+            return self._take_command(frame, batch)
+        if kind == MessageType.END:
+            return self._end(AttemptEnded())
+        if kind == MessageType.PROPOSE_RUN_COMPLETION:
+            return self._take_run_proposal(frame, batch)
+        if kind == MessageType.AWAITING_ON and self._version >= _AWAITING_SINCE:
+            return Awaiting(self._codec.read_awaiting_on(frame.payload))
+        if kind == MessageType.SUSPENSION:
+            return self._end(self._suspension(frame.payload))
+        if kind == MessageType.ERROR:
+            return self._end(AttemptFailed(self._codec.read_error(frame.payload)))
+        raise MalformedMessage(f"an SDK does not send messages of type {kind:#06x}")
 
-    def _take_command(self, frame: ServiceFrame, batch: _Batch) -> None:
-        kind, _, payload = frame
+    def _take_command(self, frame: ServiceFrame, batch: EntriesProposed) -> None:
+        kind = frame.kind
         if kind < FIRST_CUSTOM and kind not in _SDK_COMMANDS:
             raise MalformedMessage(f"an SDK does not send commands of type {kind:#06x}")
-        entry = Entry(kind, payload)
+        entry = Entry(kind, frame.payload)
         self._codec.check_command(entry)
-        if self._begin.protocol_version < _RUN_ACK_SINCE and self._codec.wants_ack(frame):
+        if self._version < _RUN_ACK_SINCE and self._codec.wants_ack(frame):
             batch.acknowledge.append(self._commands)
         self._commands += 1
-        if kind == MessageType.RUN_COMMAND:
+        if kind in _STEP_KINDS:
             self._steps.append(entry)
-        batch.add(entry)
+        batch.entries.append(entry)
 
-    def _take_run_proposal(self, frame: ServiceFrame, batch: _Batch) -> None:
+    def _take_run_proposal(self, frame: ServiceFrame, batch: EntriesProposed) -> None:
         completion, entry = self._codec.read_run_proposal(frame.payload)
-        if self._begin.protocol_version >= _RUN_ACK_SINCE and self._codec.wants_ack(frame):
+        if self._version >= _RUN_ACK_SINCE and self._codec.wants_ack(frame):
             self._runs_to_acknowledge.add(completion)
         self._ended_steps.add(completion)
-        batch.add(entry)
+        batch.entries.append(entry)
 
     def _suspension(self, payload: bytes) -> AttemptSuspended | AttemptFailed:
         point = self._codec.read_suspension(payload)
@@ -286,7 +278,7 @@ class Session:
         return AttemptSuspended(point) if step is None else AttemptFailed(suspended_too_soon(step))
 
     def _end(self, event: SessionEvent) -> SessionEvent:
-        self._phase = _Phase.OVER
+        self.is_over, self.may_send = True, False
         return event
 
 
@@ -312,38 +304,3 @@ def violation(error: MalformedMessage) -> AttemptFailure:
         )
     text = f"protocol violation: {error}"
     return AttemptFailure(PROTOCOL_VIOLATION, text, error_code=ErrorCode.PROTOCOL_VIOLATION)
-
-
-class _Batch:
-    """The results of one piece of the SDK's stream."""
-
-    def __init__(self) -> None:
-        self._entries: list[Entry] = []
-        self.acknowledge: list[int] = []
-        self.last: SessionEvent | None = None
-
-    def add(self, entry: Entry) -> None:
-        """Add an entry, which makes an earlier hint obsolete."""
-        self._entries.append(entry)
-        self.last = None
-
-    def events(self) -> list[SessionEvent]:
-        events: list[SessionEvent] = []
-        if self._entries:
-            events.append(EntriesProposed(self._entries, self.acknowledge))
-        if self.last is not None:
-            events.append(self.last)
-        return events
-
-
-def _chunks(pieces: Iterator[bytes], chunk_bytes: int) -> Iterator[bytes]:
-    """Joins small pieces, so that a journal is few writes; passes large ones on as they are."""
-    waiting, size = list[bytes](), 0
-    for piece in pieces:
-        if waiting and size + len(piece) > chunk_bytes:
-            yield b"".join(waiting)
-            waiting, size = list[bytes](), 0
-        waiting.append(piece)
-        size += len(piece)
-    if waiting:
-        yield b"".join(waiting)

@@ -25,7 +25,7 @@ V5 = "application/vnd.restate.invocation.v5"
 CALL = RawInvocationId(bytes(24))
 
 
-def place(key: str = "") -> AttemptPlace:
+def place() -> AttemptPlace:
     add = Handler(name="add", kind=TargetKind.OBJECT_EXCLUSIVE)
     cart = Service(name="Cart", type=ServiceType.VIRTUAL_OBJECT, handlers={"add": add})
     known = Deployment(
@@ -39,7 +39,7 @@ def place(key: str = "") -> AttemptPlace:
     schema = Schema(Version(1), {known.id: known})
     handler = schema.handler("Cart", "add", HandlerDefaults())
     assert handler is not None
-    return AttemptPlace(known, handler, 5, pins=True, key=key)
+    return AttemptPlace(known, handler, 5, pins=True)
 
 
 def answer(status: int, content_type: str = "text/plain", **headers: str) -> ResponseHead:
@@ -68,12 +68,12 @@ def test_keys_are_told_in_a_form_that_headers_can_hold() -> None:
     the released server was seen to write them; a key that is too long for a head.
     """
     every = "".join(map(chr, range(1, 128))) + "é"
-    head = place(every).head(CALL)
+    head = place().head(CALL, every)
     told = told_key(head)
     assert told is not None and unquote(told) == every == head.key
     kept = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz~"
     assert set(told) == {*kept, "%"} and told.endswith("%7F%C3%A9") and "%20%21" in told
-    long = place("k" * (KEY_CHARACTERS_MAX + 1)).head(CALL)
+    long = place().head(CALL, "k" * (KEY_CHARACTERS_MAX + 1))
     assert told_key(long) is None and long.key == ""
 
 

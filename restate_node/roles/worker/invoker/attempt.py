@@ -17,13 +17,13 @@ Drives `protocol.invocation.session`.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Callable
-from random import Random
-from typing import Final, TypeAlias, assert_never
+from bisect import bisect_left
+from typing import Final, TypeAlias
+
+import msgspec
 
 from restate_node.protocol.invocation import session as said
-from restate_node.protocol.invocation.session import Session, SessionOptions
+from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.value_table import ValueDeleted
@@ -34,13 +34,12 @@ from restate_node.roles.worker.invoker.commands import (
     checked_scope,
     look_up,
 )
-from restate_node.roles.worker.invoker.context import Reporter, Services
+from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.place import BODY_SHOWN_MAX, AttemptPlace
 from restate_node.roles.worker.invoker.sender import Sender
-from restate_node.runtime.memory_budget import Share
-from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import (
     Exchange,
+    RequestHead,
     ResponseHead,
     ServiceError,
 )
@@ -51,14 +50,12 @@ from restate_node.types.attempts import (
     FailureBehavior,
     SessionBegin,
 )
-from restate_node.types.invocations import RawInvocationId
 from restate_node.types.journal import AwaitPoint, Entry
 from restate_node.types.journal_commands import Call
 from restate_node.types.large_values import MARK, PIECE_BYTES, Piece, Reference, new_reference
 from restate_node.types.wal import (
     AttemptProgress,
     Completed,
-    Pinned,
     ProposedEntry,
     RunEnd,
     Suspended,
@@ -76,7 +73,7 @@ PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
 
 
-class Reported:
+class Reported(msgspec.Struct, frozen=True):
     """The attempt has reported the end of the run to the log; the state machine does the rest."""
 
 
@@ -85,6 +82,8 @@ AttemptResult: TypeAlias = Reported | AttemptFailure
 
 def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
     """The entries in order, cut into reports; at least one, which may be empty."""
+    if len(entries) <= 1:
+        return [tuple(entries)]
     pieces: list[list[ProposedEntry]] = [[]]
     room = REPORT_BYTES_MAX
     for entry in entries:
@@ -98,48 +97,35 @@ def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
 
 def _payload_bytes(beginning: SessionBegin) -> int:
     """The size of journal and state together. Large values are sent piece by piece."""
-    payloads = [entry.payload for entry in beginning.journal]
-    payloads += [value for _, value in beginning.state]
-    has_large = any(MARK in payload for payload in payloads)
-    return sum(map(len, payloads)) + (PIECE_BYTES if has_large else 0)
+    size_bytes, has_large = 0, False
+    for entry in beginning.journal:
+        size_bytes += len(entry.payload)
+        has_large |= MARK in entry.payload
+    for _, value in beginning.state:
+        size_bytes += len(value)
+        has_large |= MARK in value
+    return size_bytes + (PIECE_BYTES if has_large else 0)
 
 
 class Attempt:
     """One attempt of one run."""
 
-    def __init__(
-        self,
-        invocation: RawInvocationId,
-        run: int,
-        place: AttemptPlace,
-        services: Services,
-        reporter: Reporter,
-        new_sender: Callable[[Exchange], Sender],
-        memory: Share,
-        clock: Clock,
-        rng: Random,
-    ) -> None:
-        self._invocation = invocation
+    def __init__(self, run: Run, place: AttemptPlace, context: RunContext) -> None:
         self._run = run
         self._place = place
-        self._services = services
-        self._reporter = reporter
-        self._memory = memory
-        self._clock = clock
-        self._rng = rng
-        self._loop = asyncio.get_running_loop()
+        self._context = context
+        self._memory = run.memory
+        self._loop = context.loop
         self._session: Session | None = None
         self._exchange: Exchange | None = None
-        self._new_sender = new_sender
         self._sender: Sender | None = None
-        self._acknowledge: deque[int] = deque()
-        self._last_activity = self._loop.time()
+        self._acknowledge: list[int] = []
+        self._last_activity = 0.0
         self._asked_to_suspend = False
         self._is_aborted = False
         self._is_over = False
         """The exchange ended in order."""
-        self._watch: asyncio.TimerHandle | None = None
-        self._pins = place.pins
+        self._pin = place.pin
         self.has_reported = False
         self.server: str | None = None
         """Name and version of the SDK."""
@@ -151,13 +137,13 @@ class Attempt:
         the replay.
         """
 
-    async def drive(self, begin: Callable[[], SessionBegin]) -> AttemptResult:
-        """Run to the end of the attempt. `begin` reads the journal, once the connection is open.
+    async def drive(self, head: RequestHead) -> AttemptResult:
+        """Run to the end of the attempt. It reads the journal once the connection is open.
 
         Cancellation aborts the exchange; what was reported may be stored all the same.
         """
         try:
-            return await self._converse(begin)
+            return await self._converse(head)
         except ServiceError as error:
             return self._why(error)
         except ValueDeleted as error:
@@ -176,8 +162,7 @@ class Attempt:
             self._session = None
             if self._sender is not None:
                 self._sender.close()
-            if self._watch is not None:
-                self._watch.cancel()
+            self._context.timeouts.cancel(self._look)
             if self._exchange is not None and not self._is_over:
                 self._exchange.abort()
 
@@ -190,54 +175,61 @@ class Attempt:
         if session.may_send:
             self.told = max(self.told, effect.entries)
         out = [session.notify(entry) for entry in effect.notifications]
-        while self._acknowledge and self._acknowledge[0] < effect.commands:
-            out.append(session.acknowledge(self._acknowledge.popleft()))
+        if count := bisect_left(self._acknowledge, effect.commands):
+            out += map(session.acknowledge, self._acknowledge[:count])
+            del self._acknowledge[:count]
         if data := b"".join(out):
             sender.send(data)
 
     # ------------------------------------------------------------ the conversation
 
-    async def _converse(self, begin: Callable[[], SessionBegin]) -> AttemptResult:
-        place, transport = self._place, self._services.transport
-        exchange = await transport.open(place.address(), place.head(self._invocation))
-        self._exchange = exchange
-        self._sender = sender = self._new_sender(exchange)
-        session = await self._open(begin, sender)
+    async def _converse(self, head: RequestHead) -> AttemptResult:
+        place = self._place
+        self._exchange = exchange = await self._context.services.transport.open(place.address, head)
+        self._sender = sender = Sender(self._context, exchange)
+        session = await self._open(sender)
         if not place.is_bidirectional:
             session.finish()
             sender.finish()
         if self._memory.size_bytes:
             await exchange.drained()
             self._memory.clear()
-        refusal = await self._check(await exchange.response())
-        return refusal or await self._listen(session, exchange)
+        response = await exchange.response()
+        self.server = response.header("x-restate-server")
+        if not place.is_conversation(response):
+            return await self._refusal(response, exchange)
+        return await self._listen(session, exchange)
 
-    async def _open(self, begin: Callable[[], SessionBegin], sender: Sender) -> Session:
+    async def _open(self, sender: Sender) -> Session:
         """Send the journal, and keep no reference to it: it may be large, and a handler may run for
         days.
         """
-        options = SessionOptions(message_bytes_max=self._services.options.message_size_limit_bytes)
-        beginning = begin()
+        options = self._context.session_options
+        beginning = self._run.beginning(self._place)
         while not self._memory.hold_now(size_bytes := _payload_bytes(beginning)):
             del beginning  # others need the memory, and the journal may change meanwhile
             await self._memory.hold(size_bytes)
-            beginning = begin()
+            beginning = self._run.beginning(self._place)
         self.told = self._replayed = len(beginning.journal)
-        self._session = session = Session(beginning, self._services.frames, options)
+        self._session = session = Session(beginning, self._context.services.frames, options)
         del beginning
         self._last_activity = self._loop.time()
-        self._watch = self._loop.call_later(self._timeout_s(), self._look)
+        self._context.timeouts.set(self._timeout_s(), self._look)
         await sender.open(session.opening())
         return session
 
     async def _listen(self, session: Session, exchange: Exchange) -> AttemptResult:
-        limit = self._services.options.message_size_limit_bytes
-        cutter = ValueCutter(limit if self._reporter.takes_pieces else 0, self._new_reference)
+        limit = self._context.services.options.message_size_limit_bytes
+        cutter = ValueCutter(limit if self._context.log.takes_pieces else 0, self._new_reference)
         while True:
             data = await exchange.receive()
             self._last_activity = self._loop.time()
-            await self._memory.hold(self._memory.payload_bytes + len(data))
-            result = await self._hear(session, cutter, data)
+            if not self._memory.hold_now(held_bytes := self._memory.payload_bytes + len(data)):
+                await self._memory.hold(held_bytes)
+            if 0 < len(data) <= PARSED_BYTES_MAX and cutter.is_needless_for(data):
+                result = await self._act(session.receive(data))
+            else:
+                result = await self._hear(session, cutter, data)
             if result is not None:
                 self._is_over = True
                 exchange.release()
@@ -256,7 +248,7 @@ class Attempt:
                 await asyncio.sleep(0)  # spread large input over several turns of the loop
             for part in cutter.receive(data[start : start + READ_BYTES_MAX]):
                 if isinstance(part, Piece):
-                    await self._reporter.write_piece(part)
+                    await self._run.write_piece(part)
                     self._last_activity = self._loop.time()
                 elif (result := await self._parse(session, part)) is not None:
                     return result
@@ -276,11 +268,11 @@ class Attempt:
             return None
         if self._memory.size_bytes:
             await asyncio.sleep(0)
-        await self._reporter.room()
+        await self._context.log.room()
         return self._take(events)
 
     def _new_reference(self) -> Reference:
-        return new_reference(self._rng, self._clock.monotonic())
+        return new_reference(self._context.rng, self._context.clock.monotonic())
 
     def _take(self, events: list[said.SessionEvent]) -> AttemptResult | None:
         """Report entries that arrived together in one record."""
@@ -288,21 +280,18 @@ class Attempt:
         end: RunEnd | None = None
         failure: AttemptFailure | None = None
         for event in events:
-            match event:
-                case said.EntriesProposed(proposed, acknowledge):
-                    entries += [self._proposed(entry) for entry in proposed]
-                    self._acknowledge.extend(acknowledge)
-                    self.awaiting = None
-                case said.Awaiting(point):
-                    self.awaiting = point
-                case said.AttemptEnded():
-                    end = Completed()
-                case said.AttemptSuspended(point):
-                    end = Suspended(point, self._told_before_it_suspended())
-                case said.AttemptFailed(reason):
-                    failure = reason
-                case _:
-                    assert_never(event)
+            if isinstance(event, said.EntriesProposed):
+                entries += map(self._proposed, event.entries)
+                self._acknowledge += event.acknowledge
+                self.awaiting = None
+            elif isinstance(event, said.AttemptEnded):
+                end = Completed()
+            elif isinstance(event, said.Awaiting):
+                self.awaiting = event.point
+            elif isinstance(event, said.AttemptSuspended):
+                end = Suspended(event.point, self._told_before_it_suspended())
+            else:
+                failure = event.failure
         *pieces, last = in_pieces(entries)
         for piece in pieces:
             self._report(piece, None)
@@ -311,23 +300,22 @@ class Attempt:
         return Reported() if end is not None else failure
 
     def _report(self, entries: tuple[ProposedEntry, ...], end: RunEnd | None) -> None:
-        pinned = None
-        if self._pins and entries:
-            pinned = Pinned(self._place.deployment.id, self._place.protocol_version)
-            self._pins = False
-        self._reporter.report(AttemptProgress(self._invocation, self._run, entries, pinned, end))
+        run, pinned = self._run, None
+        if entries:
+            pinned, self._pin = self._pin, None
+        run.report(AttemptProgress(run.invocation, run.number, entries, pinned, end))
         self.has_reported = True
 
     def _proposed(self, entry: Entry) -> ProposedEntry:
         check(entry.kind, self._place.handler)
         if entry.kind not in WITH_TARGET:
             return ProposedEntry(entry.kind, entry.payload)
-        meaning = self._services.journal.meaning(entry)
-        scope = checked_scope(meaning, self._services.cluster_format())
+        meaning = self._context.services.journal.meaning(entry)
+        scope = checked_scope(meaning, self._context.services.cluster_format())
         callee = None
         if isinstance(meaning, Call):
-            schema, defaults = self._services.schema.value, self._services.defaults
-            callee = look_up(meaning, schema, defaults, self._rng)
+            schema, defaults = self._context.services.schema.value, self._context.services.defaults
+            callee = look_up(meaning, schema, defaults, self._context.rng)
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
     def _told_before_it_suspended(self) -> int:
@@ -362,7 +350,7 @@ class Attempt:
             session.finish()
             sender.finish()
             left_s = self._timeout_s()
-        self._watch = self._loop.call_later(max(left_s, 0.001), self._look)
+        self._context.timeouts.set(max(left_s, 0.001), self._look)
 
     def _why(self, error: ServiceError) -> AttemptFailure:
         if not self._is_aborted:
@@ -373,13 +361,9 @@ class Attempt:
 
     # ------------------------------------------------------------ HTTP
 
-    async def _check(self, head: ResponseHead) -> AttemptFailure | None:
-        """The failure, if the response does not begin a conversation of the service protocol."""
-        self.server = head.header("x-restate-server")
-        if self._place.is_conversation(head):
-            return None
-        assert self._exchange is not None, "it has just answered"
+    async def _refusal(self, head: ResponseHead, exchange: Exchange) -> AttemptFailure:
+        """The failure for a response that does not begin a conversation of the service protocol."""
         body = b""
-        while len(body) < BODY_SHOWN_MAX and (piece := await self._exchange.receive()):
+        while len(body) < BODY_SHOWN_MAX and (piece := await exchange.receive()):
             body += piece
-        return self._place.refusal(head, body, self._clock.unix_ms())
+        return self._place.refusal(head, body, self._context.clock.unix_ms())

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from dataclasses import replace as with_fields
 from random import Random
 from typing import Final
 
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Attributes, Span, SpanEvent
 from restate_node.types.attempts import AttemptFailure, MalformedMessage
 from restate_node.types.data_format import Format
@@ -44,15 +44,15 @@ class AttemptSpan:
         self._rng = rng
         self._events: list[SpanEvent] = []
 
-    def placed(self, place: AttemptPlace) -> AttemptPlace:
-        """Note the deployment. Returns the place with this span as the parent for the service."""
+    def placed(self, place: AttemptPlace) -> Headers:
+        """Note the deployment. Returns the headers that make this span the service's parent."""
         self._span.attributes = {
             **self._span.attributes,
             "restate.deployment.id": place.deployment.id,
             "restate.deployment.address": _SECRETS.sub("", place.deployment.uri),
             "restate.deployment.service_protocol_version": place.protocol_version,
         }
-        return with_fields(place, trace=self._span.context.headers())
+        return self._span.context.headers()
 
     def reported(self, progress: AttemptProgress) -> AttemptProgress:
         """Note the entries and the end. Returns the report to write."""

@@ -1,19 +1,31 @@
-"""What the runs of a worker share: the transport to services, the registry, and the options."""
+"""What runs share: `Services` within a worker, and a `RunContext` within one leadership term."""
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from random import Random
 from typing import Protocol
 
-from restate_node.protocol.invocation.session import ServiceCodec
+import structlog
+
+from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
-from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.roles.worker.invoker.place import AttemptPlace, Places
+from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
+from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
+from restate_node.types.attempts import SessionBegin
 from restate_node.types.data_format import HIGHEST_FORMAT
+from restate_node.types.invocations import RawInvocationId
 from restate_node.types.large_values import Piece
 from restate_node.types.options import InvokerOptions
 from restate_node.types.partitions import PartitionTable
@@ -38,20 +50,44 @@ class Services:
     cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
 
 
-class Reporter(Protocol):
-    """Where an attempt reports to: its run."""
+class RunContext:
+    """Given to every run and attempt of an invoker."""
 
-    async def room(self) -> None:
-        """Wait until there is room for another report. Cancellation-safe."""
+    def __init__(
+        self,
+        store: TableReader,
+        services: Services,
+        log: RunLog,
+        tasks: TaskCenter,
+        clock: Clock,
+        rng: Random,
+    ) -> None:
+        self.store = store
+        self.services = services
+        self.log = log
+        self.tasks = tasks
+        self.clock = clock
+        self.rng = rng
+        self.loop = asyncio.get_running_loop()
+        self.timeouts = Timeouts(self.loop)
+        self.places = Places(services.schema, services.defaults)
+        self.session_options = SessionOptions(services.options.message_size_limit_bytes)
+        self.logs_attempts: bool = structlog.get_logger().is_enabled_for(logging.DEBUG)
+
+
+class Run(Protocol):
+    """What an attempt needs of its run."""
+
+    invocation: RawInvocationId
+    number: int
+    memory: Share
+
+    def beginning(self, place: AttemptPlace) -> SessionBegin:
+        """Read the journal and the state, as they are now."""
         ...
 
     def report(self, progress: AttemptProgress) -> None:
         """Write it; reports keep their order. Raises RecordTooLarge."""
-        ...
-
-    @property
-    def takes_pieces(self) -> bool:
-        """As in `RunLog`."""
         ...
 
     async def write_piece(self, piece: Piece) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from functools import partial
 from random import Random
 
 import structlog
@@ -19,7 +20,7 @@ import structlog
 from restate_node.protocol.partition.effects import RunInvocation, Stored
 from restate_node.protocol.partition.invocation_table import read_invocation, running
 from restate_node.protocol.partition.tables import TableReader
-from restate_node.roles.worker.invoker.context import RunLog, Services
+from restate_node.roles.worker.invoker.context import RunContext, RunLog, Services
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.runtime.ports import Clock
@@ -43,12 +44,8 @@ class Invoker:
         rng: Random,
         observer: InvocationObserver,
     ) -> None:
-        self._store = store
-        self._services = services
-        self._log = log
-        self._tasks = tasks
-        self._clock = clock
-        self._rng = rng
+        self._context = RunContext(store, services, log, tasks, clock, rng)
+        self._running_max = services.options.concurrent_invocations_limit
         self._observer = observer
         self._runs: dict[RawInvocationId, InvocationRun] = {}
         self._running: dict[RawInvocationId, asyncio.Task[None]] = {}
@@ -57,14 +54,14 @@ class Invoker:
 
     async def begin(self) -> None:
         """Queue the invocations that the tables list as running, in steps: there may be many."""
-        found = running(self._store)
+        found = running(self._context.store)
         while found:
             for invocation in found:
-                record = read_invocation(self._store, invocation)
+                record = read_invocation(self._context.store, invocation)
                 if record is not None:
                     self.run(RunInvocation(invocation, record.run))
             await asyncio.sleep(0)
-            found = running(self._store, found[-1])
+            found = running(self._context.store, found[-1])
 
     def close(self) -> None:
         """Stop all runs. Their progress is stored in the tables."""
@@ -101,21 +98,13 @@ class Invoker:
             if known.number >= effect.run:
                 return
             self.stop(effect.invocation)
-        self._runs[effect.invocation] = InvocationRun(
-            effect.invocation,
-            effect.run,
-            self._store,
-            self._services,
-            self._log,
-            self._tasks,
-            self._clock,
-            self._rng,
-            self._observer,
-        )
-        self._waiting.append(effect.invocation)
-        self._start_waiting()
-        if self._waiting:
-            self._runs[effect.invocation].note_queued()
+        run = InvocationRun(effect.invocation, effect.run, self._context, self._observer)
+        self._runs[effect.invocation] = run
+        if self._waiting or len(self._running) >= self._running_max:
+            self._waiting.append(effect.invocation)
+            run.note_queued()
+        else:
+            self._start(run)
 
     def stop(self, invocation: RawInvocationId) -> None:
         """Stop the run of the invocation, if there is one."""
@@ -140,16 +129,17 @@ class Invoker:
     # ------------------------------------------------------------ inside
 
     def _start_waiting(self) -> None:
-        limit = self._services.options.concurrent_invocations_limit
-        while self._waiting and len(self._running) < limit:
+        while self._waiting and len(self._running) < self._running_max:
             invocation = self._waiting.popleft()
             run = self._runs.get(invocation)
-            if run is None or invocation in self._running:
-                continue
-            task = self._tasks.spawn(TaskKind.PARTITION_PROCESSOR, "invocation", run.drive())
-            self._running[invocation] = task
-            self._services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
-            task.add_done_callback(lambda task, run=run: self._ended(run, task))
+            if run is not None and invocation not in self._running:
+                self._start(run)
+
+    def _start(self, run: InvocationRun) -> None:
+        self._running[run.invocation] = self._context.tasks.spawn(
+            TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
+        )
+        self._context.services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
 
     def _ended(self, run: InvocationRun, task: asyncio.Task[None]) -> None:
         if self._running.get(run.invocation) is not task:

@@ -7,7 +7,6 @@ and the meaning of responses that refuse it.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote
@@ -20,15 +19,26 @@ from restate_node.runtime.services import (
     RequestHead,
     ResponseHead,
 )
+from restate_node.runtime.watch import Watch
 from restate_node.types import schema as registered
 from restate_node.types.attempts import (
     ATTEMPT_FAILED,
+    PROTOCOL_VERSION_MAX,
+    PROTOCOL_VERSION_MIN,
     UNSUPPORTED_MEDIA_TYPE,
     AttemptFailure,
     ErrorCode,
 )
 from restate_node.types.invocations import RawInvocationId, id_text
-from restate_node.types.schema import Deployment, ProtocolMode, ResolvedHandler
+from restate_node.types.schema import (
+    Deployment,
+    HandlerDefaults,
+    ProtocolMode,
+    ResolvedHandler,
+    Schema,
+)
+from restate_node.types.targets import Target
+from restate_node.types.wal import Pinned
 
 CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
 KEY_HEADER: Final = "x-restate-service-key"
@@ -40,54 +50,38 @@ _UNAVAILABLE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)
 """A proxy answers with these if it cannot reach the service."""
 
 
-@dataclass(frozen=True, slots=True)
 class AttemptPlace:
-    """The destination of an attempt, and the options that apply to it."""
+    """The destination of attempts, and the options that apply to them."""
 
-    deployment: Deployment
-    handler: ResolvedHandler
-    protocol_version: int
-    pins: bool
-    """The first entries pin the invocation to this deployment. Before that, another attempt may use
-    a newer one."""
-    key: str = ""
-    """The key of the object or workflow."""
-    trace: Headers = ()
-    """The caller's trace headers. SDKs continue the trace in the spans of their handlers."""
-
-    @property
-    def is_bidirectional(self) -> bool:
-        return self.deployment.mode is ProtocolMode.BIDIRECTIONAL
-
-    @property
-    def content_type(self) -> str:
+    def __init__(
+        self, deployment: Deployment, handler: ResolvedHandler, protocol_version: int, *, pins: bool
+    ) -> None:
+        self.deployment = deployment
+        self.handler = handler
+        self.protocol_version = protocol_version
+        self.pin = Pinned(deployment.id, protocol_version) if pins else None
+        """The first entries pin the invocation to this deployment. Before that, another attempt may
+        use a newer one."""
+        self.address = _address_of(deployment)
+        self.is_bidirectional = deployment.mode is ProtocolMode.BIDIRECTIONAL
+        self.has_state = handler.kind.is_keyed
+        self.content_type = f"{CONTENT_TYPE}{protocol_version}"
         """The content type of the request, and of a response that accepts it."""
-        return f"{CONTENT_TYPE}{self.protocol_version}"
+        self._path = f"/invoke/{handler.service}/{handler.handler}"
+        self._first_headers = ("content-type", self.content_type), ("accept", self.content_type)
+        self._last_headers = tuple(deployment.additional_headers.items())
 
-    def address(self) -> EndpointAddress:
-        """The address of the deployment."""
-        deployment = self.deployment
-        is_old = deployment.http_version is registered.HttpVersion.HTTP_11
-        version = HttpVersion.HTTP_1_1 if is_old else HttpVersion.NEGOTIATED
-        unpacks_zstd = deployment.compression is registered.Compression.ZSTD
-        return EndpointAddress(deployment.uri, version, deployment.assume_role_arn, unpacks_zstd)
-
-    def head(self, invocation: RawInvocationId) -> RequestHead:
-        """The request. Its key lets proxies route all calls of an object to one instance; the
-        signature covers the key.
+    def head(self, invocation: RawInvocationId, key: str = "", trace: Headers = ()) -> RequestHead:
+        """The request. The key lets proxies route all calls of an object to one instance; the
+        signature covers it. SDKs continue the trace in the spans of their handlers.
         """
-        headers = [
-            ("content-type", self.content_type),
-            ("accept", self.content_type),
-            ("x-restate-invocation-id", id_text(invocation)),
-        ]
-        key = self.key if len(self.key) <= KEY_CHARACTERS_MAX else ""
+        own: Headers = (("x-restate-invocation-id", id_text(invocation)),)
+        if len(key) > KEY_CHARACTERS_MAX:
+            key = ""
         if key:
-            headers.append((KEY_HEADER, quote(key, safe="")))
-        headers += self.trace
-        headers += self.deployment.additional_headers.items()
-        path = f"/invoke/{self.handler.service}/{self.handler.handler}"
-        return RequestHead("POST", path, tuple(headers), key)
+            own += ((KEY_HEADER, quote(key, safe="")),)
+        headers = self._first_headers + own + trace + self._last_headers
+        return RequestHead("POST", self._path, headers, key)
 
     def is_conversation(self, head: ResponseHead) -> bool:
         """Whether the response begins a conversation in the requested version."""
@@ -118,3 +112,49 @@ class AttemptPlace:
             ),
             error_code=error_code,
         )
+
+
+class Places:
+    """Finds the place of an attempt in the current schema."""
+
+    def __init__(self, schema: Watch[Schema], defaults: HandlerDefaults) -> None:
+        self._current = schema
+        self._defaults = defaults
+        self._schema = schema.value
+        self._found: dict[tuple[str, str, Pinned | None], AttemptPlace] = {}
+        """Places in `_schema`. The number of its handlers bounds them."""
+
+    def find(self, target: Target, pinned: Pinned | None) -> AttemptPlace | AttemptFailure:
+        """The place in the pinned deployment, or else in the latest one."""
+        if self._current.value is not self._schema:
+            self._schema, self._found = self._current.value, {}
+        name = target.service, target.handler, pinned
+        place = self._found.get(name)
+        if place is None:
+            place = self._look_up(target, pinned)
+            if isinstance(place, AttemptPlace):
+                self._found[name] = place
+        return place
+
+    def _look_up(self, target: Target, pinned: Pinned | None) -> AttemptPlace | AttemptFailure:
+        schema, wanted = self._schema, None if pinned is None else pinned.deployment
+        handler = schema.handler(target.service, target.handler, self._defaults, wanted)
+        deployment = None if handler is None else schema.deployment(handler.deployment)
+        if handler is None or deployment is None:
+            where = "" if pinned is None else f" in deployment {pinned.deployment}"
+            text = f"{target.service}/{target.handler} is not registered{where}: register it"
+            return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
+        version = min(PROTOCOL_VERSION_MAX, deployment.protocol_version_max)
+        if pinned is not None and pinned.protocol_version <= deployment.protocol_version_max:
+            version = pinned.protocol_version
+        if version < max(PROTOCOL_VERSION_MIN, deployment.protocol_version_min):
+            text = f"{deployment.uri} and this server have no protocol version in common"
+            return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
+        return AttemptPlace(deployment, handler, version, pins=pinned is None)
+
+
+def _address_of(deployment: Deployment) -> EndpointAddress:
+    is_old = deployment.http_version is registered.HttpVersion.HTTP_11
+    version = HttpVersion.HTTP_1_1 if is_old else HttpVersion.NEGOTIATED
+    unpacks_zstd = deployment.compression is registered.Compression.ZSTD
+    return EndpointAddress(deployment.uri, version, deployment.assume_role_arn, unpacks_zstd)

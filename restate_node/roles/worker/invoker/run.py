@@ -15,8 +15,6 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Iterator
-from functools import partial
-from random import Random
 from typing import Final
 
 import structlog
@@ -46,26 +44,19 @@ from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.value_table import size_of
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
-from restate_node.roles.worker.invoker.context import RunLog, Services
+from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
-from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.roles.worker.invoker.spans import InvocationSpans, trace_headers
 from restate_node.roles.worker.observer import InvocationObserver
-from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
-from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.attempts import (
     ATTEMPT_FAILED,
-    PROTOCOL_VERSION_MAX,
-    PROTOCOL_VERSION_MIN,
     AttemptFailure,
-    ErrorCode,
     SessionBegin,
 )
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.large_values import Piece
-from restate_node.types.schema import ResolvedHandler
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,
@@ -95,32 +86,25 @@ class InvocationRun:
         self,
         invocation: RawInvocationId,
         number: int,
-        store: TableReader,
-        services: Services,
-        log: RunLog,
-        tasks: TaskCenter,
-        clock: Clock,
-        rng: Random,
+        context: RunContext,
         observer: InvocationObserver,
     ) -> None:
         self.invocation = invocation
         self.number = number
-        self._store = store
-        self._services = services
-        self._log = log
-        self._tasks = tasks
-        self._clock = clock
-        self._rng = rng
+        self._context = context
         self._observer = observer
         self._span: AttemptSpan | None = None
         self._end: RunEnd | None = None
-        self._memory = services.memory.share()
+        self.memory = context.services.memory.share()
         self._unwritten = 0
         """Reports that are on their way to the log, and in memory."""
         self._reports = 0
         """Written and not stored yet."""
-        self._stored = asyncio.Event()
-        self._go_on = asyncio.Event()
+        self._stored: asyncio.Event | None = None
+        self._go_on: asyncio.Event | None = None
+        """Only a run that waits for a retry needs these two."""
+        self._known_record: InvocationRecord | None = None
+        """The record that this attempt has read, until more entries are stored."""
         self._trace: Headers | None = None
         """The trace headers. They are cached, because the input that has them may be large."""
         self.attempt: Attempt | None = None
@@ -137,7 +121,7 @@ class InvocationRun:
 
     def note_queued(self) -> None:
         """The run cannot begin at once."""
-        if (record := read_invocation(self._store, self.invocation)) is not None:
+        if (record := read_invocation(self._context.store, self.invocation)) is not None:
             self.queued = record.target.service, record.modified_at_ms
 
     async def drive(self) -> None:
@@ -164,7 +148,7 @@ class InvocationRun:
         """Write a report of this run."""
         if self._span is not None:
             progress = self._span.reported(progress)
-        self._log.report(progress, self._written)
+        self._context.log.report(progress, self._written)
         self._end = progress.end
         self._reports += 1
         self._unwritten += 1
@@ -172,34 +156,28 @@ class InvocationRun:
     def _written(self) -> None:
         self._unwritten -= 1
         if not self._unwritten:
-            self._memory.clear()
-
-    async def room(self) -> None:
-        """See `Reporter`."""
-        await self._log.room()
-
-    @property
-    def takes_pieces(self) -> bool:
-        """See `Reporter`."""
-        return self._log.takes_pieces
+            self.memory.clear()
 
     async def write_piece(self, piece: Piece) -> None:
-        """See `Reporter`."""
-        async with self._services.memory.pieces.place():
-            await self._log.write_piece(piece, SendingRun(self.invocation, self.number))
-        self._memory.reuse(len(piece.content))
+        """See `Run`."""
+        async with self._context.services.memory.pieces.place():
+            await self._context.log.write_piece(piece, SendingRun(self.invocation, self.number))
+        self.memory.reuse(len(piece.content))
 
     def stored(self, effect: Stored) -> None:
         """Entries are in the journal."""
+        self._known_record = None
         if effect.is_report:
             self._reports -= 1
-            self._stored.set()
+            if self._stored is not None:
+                self._stored.set()
         if self.attempt is not None:
             self.attempt.stored(effect)
 
     def go_on(self) -> None:
         """Begin the next attempt now."""
-        self._go_on.set()
+        if self._go_on is not None:
+            self._go_on.set()
 
     # ------------------------------------------------------------ attempts
 
@@ -214,83 +192,57 @@ class InvocationRun:
             span.end(result if isinstance(result, AttemptFailure) else None)
 
     async def _try(self) -> Reported | AttemptFailure:
-        record = self._record()
+        record = self._known_record = self._record()
         began_s = self._observer.attempt_began()
         if record.target.scope and not self.retry_count:
             self._continue_counts(record)
-        place = self._place(record)
+        place = self._context.places.find(record.target, record.pinned)
         if isinstance(place, AttemptFailure):
             return place
-        if self._span is not None:
-            place = self._span.placed(place)
+        head = place.head(self.invocation, record.target.key, self._trace_headers(place))
         self.deployment = place.deployment.id
-        self.last_start_ms, self.next_retry_ms = self._clock.unix_ms(), None
-        attempt = self.attempt = Attempt(
-            self.invocation,
-            self.number,
-            place,
-            self._services,
-            self,
-            partial(Sender, self._store, self._tasks, self._services.memory),
-            self._memory,
-            self._clock,
-            self._rng,
-        )
+        self.last_start_ms, self.next_retry_ms = self._context.clock.unix_ms(), None
+        attempt = self.attempt = Attempt(self, place, self._context)
         try:
-            result = await attempt.drive(lambda: self._begin(place))
+            result = await attempt.drive(head)
         finally:
             if not self._unwritten:
-                self._memory.clear()
+                self.memory.clear()
             self.attempt = None
             self.server = attempt.server or self.server
             self._observer.attempt_ended(began_s, self._end)
-        outcome = type(result).__name__.lower()
-        logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
+        if self._context.logs_attempts:
+            outcome = type(result).__name__.lower()
+            logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
         if attempt.has_reported:
             self.failures = 0
         return result
 
     def _continue_counts(self, record: InvocationRecord) -> None:
         """The run before this one may have ended only to free its slots."""
-        ticket = read_ticket(self._store, self.invocation)
+        ticket = read_ticket(self._context.store, self.invocation)
         if ticket is not None and (backoff := ticket.backoff) is not None:
             self.retry_count = backoff.retry_count
             self.failures = backoff.failures if ticket.commands == record.commands else 0
 
     def _record(self) -> InvocationRecord:
-        record = read_invocation(self._store, self.invocation)
+        record = read_invocation(self._context.store, self.invocation)
         if record is None or record.stage is not Stage.INVOKED or record.run != self.number:
             raise RunIsOver
         return record
 
-    def _place(self, record: InvocationRecord) -> AttemptPlace | AttemptFailure:
-        schema, target = self._services.schema.value, record.target
-        pinned = record.pinned
-        handler = schema.handler(
-            target.service,
-            target.handler,
-            self._services.defaults,
-            None if pinned is None else pinned.deployment,
-        )
-        deployment = None if handler is None else schema.deployment(handler.deployment)
-        if handler is None or deployment is None:
-            where = "" if pinned is None else f" in deployment {pinned.deployment}"
-            text = f"{target.service}/{target.handler} is not registered{where}: register it"
-            return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
-        version = min(PROTOCOL_VERSION_MAX, deployment.protocol_version_max)
-        if pinned is not None and pinned.protocol_version <= deployment.protocol_version_max:
-            version = pinned.protocol_version
-        if version < max(PROTOCOL_VERSION_MIN, deployment.protocol_version_min):
-            text = f"{deployment.uri} and this server have no protocol version in common"
-            return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
+    def _trace_headers(self, place: AttemptPlace) -> Headers:
+        if self._span is not None:
+            return self._span.placed(place)
         if self._trace is None:
-            self._trace = trace_headers(self._store, self.invocation)
-        return AttemptPlace(deployment, handler, version, pinned is None, target.key, self._trace)
+            self._trace = trace_headers(self._context.store, self.invocation)
+        return self._trace
 
-    def _begin(self, place: AttemptPlace) -> SessionBegin:
-        record = self._record()
-        journal = read_journal(self._store, self.invocation, record.entries)
-        state, is_partial = self._eager_state(record, place.handler)
+    def beginning(self, place: AttemptPlace) -> SessionBegin:
+        """See `Run`."""
+        record = self._known_record or self._record()
+        journal = read_journal(self._context.store, self.invocation, record.entries)
+        state, is_partial = self._eager_state(record, place) if place.has_state else ((), False)
         return SessionBegin(
             self.invocation,
             place.protocol_version,
@@ -299,7 +251,7 @@ class InvocationRun:
             is_partial,
             record.target.key,
             self.failures,
-            max(0, self._clock.unix_ms() - record.modified_at_ms),
+            max(0, self._context.clock.unix_ms() - record.modified_at_ms),
             record.random_seed,
             record.idempotency_key,
             place.is_bidirectional,
@@ -308,20 +260,18 @@ class InvocationRun:
         )
 
     def _eager_state(
-        self, record: InvocationRecord, handler: ResolvedHandler
+        self, record: InvocationRecord, place: AttemptPlace
     ) -> tuple[list[tuple[str, bytes]], bool]:
         """The state of the object that is sent with the start. True if it may be incomplete."""
-        if not record.target.kind.is_keyed:
-            return [], False
         owner = owner_of(self.invocation, record)
         state: list[tuple[str, bytes]] = []
-        room_bytes = self._services.options.eager_state_size_limit_bytes
-        for name, value in _preloaded(self._store, owner, handler.preload):
-            room_bytes -= len(name) + size_of(self._store, value)
+        room_bytes = self._context.services.options.eager_state_size_limit_bytes
+        for name, value in _preloaded(self._context.store, owner, place.handler.preload):
+            room_bytes -= len(name) + size_of(self._context.store, value)
             if room_bytes < 0:
                 return state, True
             state.append((name, value))
-        return state, handler.preload is not None
+        return state, place.handler.preload is not None
 
     # ------------------------------------------------------------ failures
 
@@ -331,7 +281,7 @@ class InvocationRun:
         self.retry_count += 1
         events = self._events(failure)
         self.last_failure = failure
-        step = next_step(self._policy(), self.failures, failure, self._rng.random())
+        step = next_step(self._policy(), self.failures, failure, self._context.rng.random())
         self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
         target = self._record().target
         logger.warning(
@@ -346,10 +296,10 @@ class InvocationRun:
         )
         match step:
             case RetryAfter(delay_ms) if target.scope and delay_ms > SLOT_KEPT_MS_MAX:
-                until_ms = min(self._clock.unix_ms() + delay_ms, sys.maxsize)
+                until_ms = min(self._context.clock.unix_ms() + delay_ms, sys.maxsize)
                 self._note(events, BackingOff(until_ms, self.retry_count, self.failures))
             case RetryAfter(delay_ms):
-                self.next_retry_ms = self._clock.unix_ms() + delay_ms
+                self.next_retry_ms = self._context.clock.unix_ms() + delay_ms
                 if events:
                     self._note(events, None)
                 return False
@@ -365,7 +315,7 @@ class InvocationRun:
         last = self.last_failure
         is_same = last is not None and (last.code, last.message) == (failure.code, failure.message)
         if last is None and self.retry_count > 1:  # The last failure ended the run before this one.
-            noted = last_transient_error(self._store, self.invocation, self._record()) or {}
+            noted = last_transient_error(self._context.store, self.invocation, self._record()) or {}
             is_same = describe_failure(failure).items() <= noted.items()
         return () if is_same else (transient_error(failure),)
 
@@ -376,7 +326,7 @@ class InvocationRun:
         record = self._record()
         target, pinned = record.target, record.pinned
         where = None if pinned is None else pinned.deployment
-        schema, defaults = self._services.schema.value, self._services.defaults
+        schema, defaults = self._context.services.schema.value, self._context.services.defaults
         handler = schema.handler(target.service, target.handler, defaults, where)
         retry = defaults.retry if handler is None else handler.retry
         return RetryPolicy(
@@ -388,15 +338,15 @@ class InvocationRun:
         )
 
     async def _wait_for_retry(self) -> None:
-        self._go_on.clear()
+        self._go_on = asyncio.Event()
         assert self.next_retry_ms is not None, "it is known when to try again"
         try:
-            async with asyncio.timeout((self.next_retry_ms - self._clock.unix_ms()) / 1000):
+            async with asyncio.timeout((self.next_retry_ms - self._context.clock.unix_ms()) / 1000):
                 await self._go_on.wait()
         except TimeoutError:
             pass
         while self._reports:
-            self._stored.clear()
+            self._stored = asyncio.Event()
             await self._stored.wait()
 
 

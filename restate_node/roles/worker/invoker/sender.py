@@ -7,16 +7,14 @@ takes it. Later frames, and the end of the request, wait behind it.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from functools import partial
 from typing import Final
 
-from restate_node.protocol.partition.tables import TableReader
 from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
-from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.services import Exchange
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.tasks import TaskKind
 from restate_node.types.large_values import MARK, PIECE_BYTES
 from restate_node.wire.service_pieces import frames_with_values
 
@@ -27,18 +25,13 @@ BACKLOG_BYTES_MAX: Final = 1024 * 1024
 class Sender:
     """The request of one exchange. Call `open` first, and `close` at the end."""
 
-    def __init__(
-        self, store: TableReader, tasks: TaskCenter, memory: MemoryBudget, exchange: Exchange
-    ) -> None:
-        self._store = store
-        self._tasks = tasks
-        self._memory = memory
+    def __init__(self, context: RunContext, exchange: Exchange) -> None:
+        self._context = context
         self._exchange = exchange
-        self._waiting: deque[bytes] = deque()
+        self._waiting: list[bytes] = []
         self._is_busy = True
         self._is_finished = False
         self._task: asyncio.Task[None] | None = None
-        self._loop = asyncio.get_running_loop()
         self.sent_at = 0.0
         """When the journal or a large value last made progress, by the time of the loop."""
 
@@ -57,8 +50,9 @@ class Sender:
         if not self._is_busy:
             self._is_busy = True
             kind = TaskKind.PARTITION_PROCESSOR
-            self._task = self._tasks.spawn(kind, "large value", self._send_large())
-            self._task.add_done_callback(self._ended)
+            self._task = self._context.tasks.spawn(
+                kind, "large value", self._send_large(), self._ended
+            )
 
     def finish(self) -> None:
         """End the request after all pending frames."""
@@ -72,7 +66,7 @@ class Sender:
             self._task.cancel()
 
     async def _send_large(self) -> None:
-        with self._memory.share() as memory:
+        with self._context.services.memory.share() as memory:
             await memory.hold(PIECE_BYTES)
             try:
                 await self._catch_up()
@@ -85,22 +79,22 @@ class Sender:
 
     async def _catch_up(self) -> None:
         while self._waiting:
-            await self._write_frames(self._waiting.popleft())
+            await self._write_frames(self._waiting.pop(0))
         self._is_busy = False
         if self._is_finished:
             self._exchange.finish()
 
-    async def _write_frames(self, frames: bytes) -> None:
-        if MARK not in frames:
-            await self._write(frames)
-            return
-        for part in frames_with_values(frames, partial(large_value_in, self._store)):
+    def _write_frames(self, frames: bytes) -> Awaitable[None]:
+        return self._write_with_values(frames) if MARK in frames else self._write(frames)
+
+    async def _write_with_values(self, frames: bytes) -> None:
+        for part in frames_with_values(frames, partial(large_value_in, self._context.store)):
             if isinstance(part, bytes):
                 await self._write(part)
                 continue
             for number in range(part.pieces):
-                async with self._memory.pieces.place():
-                    piece = read_piece(self._store, part.reference, number)
+                async with self._context.services.memory.pieces.place():
+                    piece = read_piece(self._context.store, part.reference, number)
                     await asyncio.sleep(0)
                 await self._write(piece)
 
@@ -109,4 +103,4 @@ class Sender:
             self._exchange.send(data)
         if self._exchange.backlog_bytes > BACKLOG_BYTES_MAX:
             await self._exchange.drained()
-        self.sent_at = self._loop.time()
+        self.sent_at = self._context.loop.time()
