@@ -20,10 +20,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Final
 
+import msgspec
 import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
@@ -68,8 +70,7 @@ Raises LogUnavailable if no segment can be opened now.
 OnCommitted = Callable[[Lsn | AppendFailed], None]
 
 
-@dataclass(slots=True, eq=False)
-class _Pending:
+class _Pending(msgspec.Struct, eq=False):
     batch: RecordBatch
     on_committed: OnCommitted
     maybe_written: bool = False
@@ -93,6 +94,7 @@ class Appender:
         self._backoff = backoff
         self._loop = asyncio.get_running_loop()
         self._segment: OpenSegment | None = None
+        """None unless the appender is streaming."""
         self._failed: SegmentIndex | None = None
         self._state = _State.RECOVERING
         self._sent: deque[list[_Pending]] = deque()
@@ -112,7 +114,7 @@ class Appender:
     @property
     def segment(self) -> OpenSegment | None:
         """The segment in use; None during a recovery."""
-        return self._segment if self._state is _State.STREAMING else None
+        return self._segment
 
     def submit(self, batch: RecordBatch, on_committed: OnCommitted) -> None:
         """Append a batch. `on_committed` is called exactly once, after this method has returned,
@@ -125,7 +127,7 @@ class Appender:
             return
         self._unsent.append(_Pending(batch, on_committed))
         self._bytes += len(batch.body) + BATCH_OVERHEAD_BYTES
-        if self._state is not _State.STREAMING:
+        if self._segment is None:
             self._wake.set()
         elif not self._send_scheduled:
             self._send_scheduled = True
@@ -162,7 +164,7 @@ class Appender:
             self._close()
 
     def _refusal(self, batch: RecordBatch) -> str | None:
-        if self._state is _State.CLOSED:
+        if self._segment is None and self._state is _State.CLOSED:
             return "the appender is closed"
         if batch.count < 1:
             return "the batch is empty"
@@ -177,13 +179,10 @@ class Appender:
     def _send_gathered(self) -> None:
         """Send the batches of one turn of the event loop as one joined batch."""
         self._send_scheduled = False
-        if self._state is _State.STREAMING:
-            self._send()
+        self._send()
 
     def _send(self) -> None:
-        segment = self._segment
-        assert segment is not None
-        while self._unsent and self._state is _State.STREAMING:
+        while self._unsent and (segment := self._segment) is not None:
             if self._outstanding and not segment.loglet.keeps_order:
                 return
             if not self._submit(segment, self._joinable()):
@@ -192,7 +191,7 @@ class Appender:
     def _submit(self, segment: OpenSegment, members: list[_Pending]) -> bool:
         """Return False if the loglet's window is full. The next acknowledgement then retries."""
         batch = join([pending.batch for pending in members])
-        taken = segment.loglet.append(batch, lambda result: self._ended(segment, members, result))
+        taken = segment.loglet.append(batch, partial(self._ended, segment, members))
         if not taken:
             if self._outstanding == 0 and self._retry_send is None:
                 self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
@@ -205,8 +204,7 @@ class Appender:
 
     def _send_again(self) -> None:
         self._retry_send = None
-        if self._state is _State.STREAMING:
-            self._send()
+        self._send()
 
     def _joinable(self) -> list[_Pending]:
         members: list[_Pending] = []
@@ -233,7 +231,7 @@ class Appender:
             self._fall_back(None if self._must_pause else segment.index)
         if self._state is _State.SETTLING and self._outstanding == 0:
             self._settled()
-        elif self._state is _State.STREAMING and self._unsent:
+        elif self._unsent:
             self._send()
 
     def _acknowledge(self, base: Lsn, members: list[_Pending], offset: LogletOffset) -> None:
@@ -282,7 +280,7 @@ class Appender:
         self._send()
 
     def _close(self) -> None:
-        self._state = _State.CLOSED
+        self._state, self._segment = _State.CLOSED, None
         if self._retry_send is not None:
             self._retry_send.cancel()
         sent = [pending for members in self._sent for pending in members]

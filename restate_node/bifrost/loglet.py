@@ -8,7 +8,9 @@ the log above them, which joins loglets to a chain, uses LSNs. A loglet counts o
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import Protocol
+
+import msgspec
 
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.runtime.watch import Watch
@@ -18,7 +20,7 @@ from restate_node.types.offsets import LogletOffset, LogletTail
 from restate_node.types.records import RecordBatch
 
 
-class AppendResult(NamedTuple):
+class AppendResult(msgspec.Struct, frozen=True):
     """Result of an append. After a failure with `maybe_written`, the records may be in the log."""
 
     status: AppendStatus

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from random import Random
 from typing import Any, Final, TypeAlias, assert_never
 
@@ -34,7 +35,7 @@ from restate_node.protocol.log.read_cursor import (
     ReadFrom,
     RecordRun,
 )
-from restate_node.runtime.watch import first_change
+from restate_node.runtime.watch import Watch, first_change
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.logs import Chain, InMemorySegment, ReplicatedSegment, Segment
 from restate_node.types.offsets import Lsn, to_lsn
@@ -115,14 +116,12 @@ class LogReader:
             raise
 
     async def _next(self, bytes_max: int) -> Sequence[Delivery]:
-        cursor = await self._open()
+        cursor = self._cursor or await self._open()
         while True:
             self._follow_chain(cursor)
             step = cursor.next_step()
             try:
                 match step:
-                    case Gap():
-                        return [step]
                     case ReadFrom():
                         answer = await self._find_loglet(step.segment).read(
                             step.first, step.tail, bytes_max
@@ -133,6 +132,8 @@ class LogReader:
                             return delivered
                     case AwaitTail():
                         await self._await_tail(cursor, step)
+                    case Gap():
+                        return [step]
                     case AwaitChain():
                         await self._metadata.logs.changed(self._metadata.logs.revision)
                     case _:
@@ -167,14 +168,12 @@ class LogReader:
         if loglet.known_tail.value.is_sealed:
             await self._await_end(step.segment)
             return
-        revision = self._metadata.logs.revision
+        logs = self._metadata.logs
         if loglet.tells_tail:
             # Every batch of the log wakes this, so it creates no task.
-            await first_change((loglet.known_tail, tail_revision), (self._metadata.logs, revision))
+            await first_change((loglet.known_tail, tail_revision), (logs, logs.revision))
         else:
-            await _first_of(
-                loglet.wait_for_tail(step.offset), self._metadata.logs.changed(revision)
-            )
+            await _unless_changed(logs, loglet.wait_for_tail(step.offset))
         cursor.tail_moved(step.segment, loglet.known_tail.value.offset)
 
     async def _await_end(self, segment: Segment) -> None:
@@ -198,25 +197,21 @@ class LogReader:
         await asyncio.sleep(RETRY_PAUSE_S * self._rng.uniform(0.7, 1.3))
 
 
-async def _first_of(*waits: Coroutine[Any, Any, object]) -> None:
-    """Return or raise the result of the coroutine that ends first. Cancels the others, also when
-    cancelled.
-    """
-    tasks = [asyncio.ensure_future(wait) for wait in waits]
+async def _unless_changed(watch: Watch[Any], waiting: Coroutine[Any, Any, None]) -> None:
+    """Run the coroutine, and raise its exception. A change of the watch cancels it."""
+    ended = Watch(None)
+    task = asyncio.ensure_future(waiting)
+    task.add_done_callback(partial(_heard, ended))
     try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        await first_change((watch, watch.revision), (ended, ended.revision))
     finally:
-        for task in tasks:
-            task.cancel()
-            task.add_done_callback(_heard)
-    for task in tasks:
-        if task in done:
-            task.result()
+        task.cancel()
+    if task.done():
+        task.result()
 
 
-def _heard(task: asyncio.Task[object]) -> None:
-    """Read the exception of an abandoned task. Otherwise asyncio would report it as never
-    retrieved.
-    """
+def _heard(ended: Watch[None], task: asyncio.Task[None]) -> None:
+    """Also read the exception: asyncio would report that of an abandoned task."""
+    ended.touch()
     if not task.cancelled():
         task.exception()

@@ -17,32 +17,25 @@ T = TypeVar("T")
 class Watch(Generic[T]):
     """Holds the newest value, and wakes the tasks that wait for a change."""
 
-    __slots__ = ("_revision", "_value", "_waiters")
+    __slots__ = ("_waiters", "revision", "value")
 
     def __init__(self, value: T) -> None:
-        self._value = value
-        self._revision = 0
-        self._waiters: dict[asyncio.Future[None], None] = {}
-
-    @property
-    def value(self) -> T:
-        return self._value
-
-    @property
-    def revision(self) -> int:
+        self.value = value
+        """Only `set` may change it."""
+        self.revision = 0
         """Grows with every change; pass it to `changed` to not miss one."""
-        return self._revision
+        self._waiters: dict[asyncio.Future[None], None] = {}
 
     def set(self, value: T) -> None:
         """Publish a value. Setting an equal value wakes no waiter."""
-        if value is self._value or value == self._value:
+        if value is self.value or value == self.value:
             return
-        self._value = value
+        self.value = value
         self.touch()
 
     def touch(self) -> None:
         """Wake the waiters although the value may be the same object, changed in place."""
-        self._revision += 1
+        self.revision += 1
         waiters, self._waiters = self._waiters, {}
         for waiter in waiters:
             if not waiter.done():
@@ -51,12 +44,12 @@ class Watch(Generic[T]):
     async def changed(self, since: int) -> T:
         """Return once the revision is above `since`. Cancellation-safe: nothing is consumed."""
         await first_change((self, since))
-        return self._value
+        return self.value
 
     async def until(self, condition: Callable[[T], bool]) -> T:
         """Return the first value seen that satisfies the condition; at once when it holds."""
         while True:
-            revision, value = self._revision, self._value
+            revision, value = self.revision, self.value
             if condition(value):
                 return value
             await self.changed(revision)
@@ -80,13 +73,15 @@ def revisions(*watches: Watch[Any]) -> list[tuple[Watch[Any], int]]:
 
 
 async def first_change(*seen: tuple[Watch[Any], int]) -> None:
-    """Return once one of the watches is above the revision beside it. Cancellation-safe."""
-    while all(watch.revision <= since for watch, since in seen):
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    """Return once one of the watches has changed since it had that revision. Cancellation-safe."""
+    for watch, since in seen:
+        if watch.revision > since:
+            return
+    waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    for watch, _ in seen:
+        watch.join(waiter)
+    try:
+        await waiter
+    finally:
         for watch, _ in seen:
-            watch.join(waiter)
-        try:
-            await waiter
-        finally:
-            for watch, _ in seen:
-                watch.leave(waiter)
+            watch.leave(waiter)

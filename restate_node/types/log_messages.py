@@ -58,7 +58,7 @@ class LogletHeader(_Message, frozen=True):
     sealed: bool
 
 
-class StoredRun(_Message, frozen=True):
+class StoredRun(_Message, frozen=True, gc=False):
     """Consecutive records: `count` of them from `first_offset`, joined as in `types.records`."""
 
     first_offset: LogletOffset

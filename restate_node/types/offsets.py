@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NewType
 
+import msgspec
+
 Lsn = NewType("Lsn", int)
 LogletOffset = NewType("LogletOffset", int)
 
@@ -33,8 +35,10 @@ class TailState(Enum):
     SEALED = "sealed"
 
 
-@dataclass(frozen=True, slots=True)
-class LogletTail:
+_SEALED = TailState.SEALED
+
+
+class LogletTail(msgspec.Struct, frozen=True):
     """The next free offset of a loglet, and whether it is final."""
 
     state: TailState
@@ -42,7 +46,7 @@ class LogletTail:
 
     @property
     def is_sealed(self) -> bool:
-        return self.state is TailState.SEALED
+        return self.state is _SEALED
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 RECORD_BYTES_MAX = 128 * 1024 * 1024
 """The upper limit for every configuration. Frames, windows and buffers are designed for it."""
@@ -29,8 +30,7 @@ class MalformedBatch(ValueError):
     """The body does not consist of `count` whole records."""
 
 
-@dataclass(frozen=True, slots=True)
-class RecordBatch:
+class RecordBatch(msgspec.Struct, frozen=True, gc=False):
     """`count` records in one body."""
 
     count: int
@@ -61,7 +61,7 @@ def join(batches: Sequence[RecordBatch]) -> RecordBatch:
     if len(batches) == 1:
         return batches[0]
     return RecordBatch(
-        sum(batch.count for batch in batches), b"".join([batch.body for batch in batches])
+        sum([batch.count for batch in batches]), b"".join([batch.body for batch in batches])
     )
 
 

@@ -268,6 +268,9 @@ def test_readers_close_a_log_without_a_writer() -> None:
         first.spawn(writer.stream(200, 0.002))
         await asyncio.sleep(world.rng.uniform(0.02, 0.15))
         world.kill(1, Death.POWER_LOST)
+        async with asyncio.timeout(10):  # the tail is open until the last store is on a disk
+            while (await reader.run(reader.bifrost.find_tail(LOG))).tail.state is TailState.OPEN:
+                continue
         tail = await reader.run(patient_tail(reader))
         check(await asyncio.wait_for(reader.run(read_until(reader, tail)), 10), writer.written)
         chain = reader.cache.logs.value.chain(LOG)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from restate_node.protocol.log.append_wave import AppendWave, WaveEffect
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log_messages import LogletHeader, LogletInfo, Status
@@ -53,3 +54,8 @@ def header(local: int, known: int = 1, sealed: bool = False) -> LogletHeader:
 
 def info(local: int, known: int = 1, sealed: bool = False, trim_point: int = 0) -> LogletInfo:
     return LogletInfo(header(local, known, sealed), LogletOffset(trim_point))
+
+
+def time_out(wave: AppendWave, now_ms: int) -> list[WaveEffect]:
+    """All stores without an answer reach their deadline."""
+    return [effect for silent in sorted(wave.waiting) for effect in wave.failed(silent, now_ms)]

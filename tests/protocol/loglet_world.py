@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from random import Random
 
-from loglet_quorum import copies
+from loglet_quorum import copies, time_out
 
 from restate_node.protocol.log import loglet_runs
 from restate_node.protocol.log.append_wave import (
@@ -316,7 +316,7 @@ class World:
                 self.act(first, wave.next_wave(self.now_ms))
         for first in list(self.waves):
             if first in self.waves and self.chance.random() < 0.2:
-                self.act(first, self.waves[first][0].timed_out(self.now_ms))
+                self.act(first, time_out(self.waves[first][0], self.now_ms))
 
     # ------------------------------------------------------------ a store is lost
 

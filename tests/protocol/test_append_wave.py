@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from loglet_quorum import copies
+from loglet_quorum import copies, time_out
 
 from restate_node.protocol.log.append_wave import (
     DEAD_WAVES_MAX,
@@ -87,7 +87,7 @@ def test_an_ended_wave_is_silent() -> None:
     assert one.replied(node(3), OK, 0) == []
     assert one.replied(node(3), SEALED, 0) == []
     assert one.failed(node(3), 0) == []
-    assert one.timed_out(0) == []
+    assert time_out(one, 0) == []
     assert one.next_wave(0) == []
     assert one.phase is WavePhase.ENDED
 
@@ -100,7 +100,7 @@ def test_a_time_out_leads_to_a_wave_without_the_silent_ones() -> None:
     for number in (1, 2):
         one.replied(node(number), BOUNDS, 0)
     assert one.replied(node(4), OK, 0) == []
-    assert one.timed_out(10) == [BACK_OFF]
+    assert time_out(one, 10) == [BACK_OFF]
     assert targets(one.next_wave(260)) == sends(1, 2)
     assert targets(wave(size=4, graylist=graylist).next_wave(260)) == sends(1, 2, 4)
     assert targets(wave(size=4, graylist=graylist).next_wave(10 + PENALTY_MS)) == sends(1, 2, 3, 4)
@@ -132,7 +132,7 @@ def test_an_answer_during_the_pause_counts() -> None:
     """Goal: stores of a former wave are not lost. Method: the copies arrive after the time-out."""
     one = wave()
     one.next_wave(0)
-    assert one.timed_out(10) == [BACK_OFF]
+    assert time_out(one, 10) == [BACK_OFF]
     assert one.replied(node(1), OK, 20) == []
     assert one.replied(node(2), OK, 20) == [Committed()]
 
@@ -141,7 +141,7 @@ def test_a_seal_during_the_pause_ends_it() -> None:
     """Goal: no needless wave. Method: f-majority sealed after the time-out."""
     one = wave()
     one.next_wave(0)
-    one.timed_out(10)
+    time_out(one, 10)
     assert one.replied(node(1), SEALED, 20) == []
     assert one.replied(node(2), SEALED, 20) == [SealedByMajority()]
 
@@ -180,7 +180,7 @@ def test_dead_nodes_are_given_up_after_some_waves() -> None:
         assert one.next_wave(number), "the failure detector may be wrong"
         for ready in (1, 3):
             one.replied(node(ready), OK, number)
-        assert one.timed_out(number) == [BACK_OFF]
+        assert time_out(one, number) == [BACK_OFF]
     [effect] = one.next_wave(9)
     assert isinstance(effect, NodesetFailed)
     assert "N1, N3" in effect.reason

@@ -8,6 +8,7 @@ import pytest
 
 from restate_node.protocol.log.sequencer import (
     AppendRefused,
+    Placed,
     Released,
     Sequencer,
     SequencerOptions,
@@ -42,9 +43,9 @@ def test_waiting_batches_join_into_one_group() -> None:
     one.submit(batch(1), "b")
     one.submit(batch(3), "c")
     second = group_of(one)
-    assert (first.first_offset, first.tail, first.appends) == (1, 3, (("a", 1),))
+    assert (first.first_offset, first.tail, first.appends) == (1, 3, (Placed("a", 1),))
     assert (second.first_offset, second.tail) == (3, 7)
-    assert second.appends == (("b", 3), ("c", 4))
+    assert second.appends == (Placed("b", 3), Placed("c", 4))
     assert second.batch == batch(4)
     assert one.next_group() is None
 

@@ -1,8 +1,8 @@
 """Sends one store group to the log servers. `protocol.log.append_wave` decides.
 
-The wave says where to send the group, when to wait and when to give up. This module sends, and runs
-the timeouts and pauses. If the loglet is sealed meanwhile, the group just stops: the seal has
-already answered its callers.
+The wave says where to send the group, when to pause and when to give up. A wave needs no timer,
+because the fabric ends every store by its deadline. If the loglet is sealed meanwhile, the group
+just stops: the seal has already answered its callers.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, assert_never
 
 import msgspec
@@ -38,7 +39,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import PlainNodeId, loglet_text
-from restate_node.types.log_messages import AppendStatus, LogletHeader, Status, Store, StoredRun
+from restate_node.types.log_messages import AppendStatus, LogletHeader, Store, StoredRun
 from restate_node.types.offsets import OLDEST_OFFSET, LogletTail, TailState
 
 logger = structlog.get_logger(__name__)
@@ -75,31 +76,21 @@ class SequencerContext:
 class GroupStore:
     """Stores one group: runs the effects of its `AppendWave`."""
 
-    __slots__ = (
-        "_began_s",
-        "_context",
-        "_group",
-        "_now_s",
-        "_on_ended",
-        "_store",
-        "_timer",
-        "_wave",
-    )
+    __slots__ = ("_began_s", "_context", "_group", "_on_ended", "_store", "_wave")
 
     def __init__(
         self, context: SequencerContext, group: StoreGroup[OnAppended], on_ended: OnEnded
     ) -> None:
         """`on_ended` is called once, or never if the loglet is sealed for another reason before."""
-        pause = int(BACK_OFF_MS * context.rng.uniform(0.7, 1.3))
+        params = context.nodes.params
         self._context = context
         self._group = group
         self._on_ended = on_ended
-        self._began_s = self._now_s = context.clock.monotonic()
-        self._wave = AppendWave(context.nodes.checker, context.rng, context.graylist, pause)
-        self._timer: asyncio.TimerHandle | None = None
+        self._began_s = context.clock.monotonic()
+        self._wave = AppendWave(context.nodes.checker, context.rng, context.graylist, BACK_OFF_MS)
         self._store = Store(
-            context.nodes.params.loglet_id,
-            context.nodes.params.sequencer,
+            params.loglet_id,
+            params.sequencer,
             context.known_tail.value.offset,
             group.first_offset,
             group.batch.count,
@@ -107,82 +98,54 @@ class GroupStore:
         )
 
     def start(self) -> None:
-        run = StoredRun(self._group.first_offset, self._group.batch.count, self._group.batch.body)
-        self._context.cache.add(self._context.nodes.params.loglet_id, run)
-        self._next_wave()
+        """Send the first wave."""
+        store, now_s = self._store, self._began_s
+        self._context.cache.add(
+            store.loglet, StoredRun(store.first_offset, store.count, store.body)
+        )
+        self._run(self._wave.next_wave(int(now_s * 1000)), now_s)
 
     def _next_wave(self) -> None:
-        self._timer = None
-        if self._context.known_tail.value.is_sealed:
+        tail, now_s = self._context.known_tail.value, self._context.clock.monotonic()
+        if tail.is_sealed:
             return
-        known = self._context.known_tail.value.offset
-        if known != self._store.known_global_tail:
-            self._store = msgspec.structs.replace(self._store, known_global_tail=known)
+        self._store = msgspec.structs.replace(self._store, known_global_tail=tail.offset)
         self._wave.judge_by(self._context.nodes.checker)
-        self._run(self._wave.next_wave(self._now()))
+        self._run(self._wave.next_wave(int(now_s * 1000)), now_s)
 
-    def _run(self, effects: list[WaveEffect]) -> None:
+    def _run(self, effects: list[WaveEffect], now_s: float) -> None:
+        context, store = self._context, self._store
         for effect in effects:
             match effect:
-                case SendStore(node):
-                    self._send(node)
+                case SendStore():
+                    replied = partial(self._replied, effect.node, now_s)
+                    timeout_s = STORE_TIMEOUT_S + transfer_s(len(store.body))
+                    context.fabric.submit(effect.node, store, replied, timeout_s=timeout_s)
                 case Committed():
-                    self._count_commit()
-                    self._stop_timer()
+                    context.meters.counts[metrics.BYTES_COMMITTED] += len(store.body)
+                    context.meters.summaries[metrics.APPEND_DURATION].observe(now_s - self._began_s)
                     self._on_ended(self._group, AppendStatus.OK)
                 case NextWaveAfter(milliseconds):
-                    self._start_timer(milliseconds / 1000, self._next_wave)
+                    pause_s = milliseconds / 1000 * context.rng.uniform(0.7, 1.3)
+                    context.loop.call_later(pause_s, self._next_wave)
                 case SealedByMajority():
-                    self._stop_timer()
                     self._on_ended(self._group, AppendStatus.SEALED)
                 case NodesetFailed(reason):
-                    self._stop_timer()
-                    loglet = loglet_text(self._context.nodes.params.loglet_id)
+                    loglet = loglet_text(store.loglet)
                     logger.warning("loglet nodeset insufficient", loglet=loglet, reason=reason)
                     self._on_ended(self._group, AppendStatus.RECONFIGURE)
                 case _:
                     assert_never(effect)
 
-    def _send(self, node: PlainNodeId) -> None:
-        timeout_s = STORE_TIMEOUT_S + transfer_s(len(self._store.body))
-        if self._timer is None:
-            self._start_timer(timeout_s, self._timed_out)
-        sent_s = self._now_s
-        self._context.fabric.submit(
-            node, self._store, lambda reply: self._replied(node, reply, sent_s), timeout_s=timeout_s
-        )
-
     def _replied(
-        self, node: PlainNodeId, reply: msgspec.Struct | RpcFailure, sent_s: float
+        self, node: PlainNodeId, sent_s: float, reply: msgspec.Struct | RpcFailure
     ) -> None:
-        if self._context.known_tail.value.is_sealed:
+        context = self._context
+        if context.known_tail.value.is_sealed:
             return
+        now_s = context.clock.monotonic()
         if isinstance(reply, LogletHeader):
-            self._run(self._wave.replied(node, Status(reply.status), self._now()))
-            durations = self._context.meters.summaries[metrics.STORE_DURATION, f"N{node}"]
-            durations.observe(self._now_s - sent_s)
+            context.meters.summaries[metrics.STORE_DURATION, f"N{node}"].observe(now_s - sent_s)
+            self._run(self._wave.replied(node, reply.status, int(now_s * 1000)), now_s)
         else:
-            self._run(self._wave.failed(node, self._now()))
-
-    def _count_commit(self) -> None:
-        meters = self._context.meters
-        meters.counts[metrics.BYTES_COMMITTED] += len(self._store.body)
-        meters.summaries[metrics.APPEND_DURATION].observe(self._now_s - self._began_s)
-
-    def _timed_out(self) -> None:
-        self._timer = None
-        self._run(self._wave.timed_out(self._now()))
-
-    def _start_timer(self, seconds: float, callback: Callable[[], None]) -> None:
-        self._stop_timer()
-        self._timer = self._context.loop.call_later(seconds, callback)
-
-    def _stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _now(self) -> int:
-        """Read the clock, once for each event."""
-        self._now_s = self._context.clock.monotonic()
-        return int(self._now_s * 1000)
+            self._run(self._wave.failed(node, int(now_s * 1000)), now_s)

@@ -5,11 +5,11 @@
                  ▲                     ▲─────────── replies ──────────────┘
                  └──── committed ──────┘ ─▶ callbacks, known tail, Release when idle
 
-A store group leaves at the end of the event loop's turn in which its first batch came, so appends
-of one turn share it. The window (see `SequencerOptions`) is the only queue. The sequencer of a
-loglet lives as long as the process, and its offsets start at 1. No other process has ever assigned
-offsets of this loglet, because the loglet's parameters name one generation of one node as
-sequencer.
+A batch leaves at once, because its appender has already joined the appends of one turn of the loop.
+While enough groups are in flight, batches wait in the window (see `SequencerOptions`), which is the
+only queue. The sequencer of a loglet lives as long as the process, and its offsets start at 1. No
+other process has ever assigned offsets of this loglet, because the loglet's parameters name one
+generation of one node as sequencer.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from typing import Final
 from restate_node.bifrost.loglet import AppendResult, OnAppended
 from restate_node.bifrost.replicated.group_store import GroupStore, SequencerContext
 from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions, StoreGroup
-from restate_node.runtime.watch import Watch
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log_messages import AppendStatus, Release
 from restate_node.types.logs import ReplicatedParams
@@ -34,19 +33,15 @@ class LocalSequencer:
     """Sequences the appends to one loglet in this process."""
 
     def __init__(self, context: SequencerContext, options: SequencerOptions) -> None:
+        self.known_tail = context.known_tail
         self._context = context
         self._sequencer: Sequencer[OnAppended] = Sequencer(options)
-        self._pump_scheduled = False
         self._release: asyncio.TimerHandle | None = None
         self._end = AppendStatus.SEALED
 
     @property
     def params(self) -> ReplicatedParams:
         return self._context.nodes.params
-
-    @property
-    def known_tail(self) -> Watch[LogletTail]:
-        return self._context.known_tail
 
     @property
     def is_sealed(self) -> bool:
@@ -56,7 +51,7 @@ class LocalSequencer:
         """See `Loglet.append`. Batches are stored in the order of the calls."""
         refused = self._sequencer.submit(batch, on_appended)
         if refused is None:
-            self._schedule_pump()
+            self._pump()
             return True
         if refused.status is AppendStatus.OVERLOADED:
             return False
@@ -85,13 +80,7 @@ class LocalSequencer:
 
     # ------------------------------------------------------------ groups
 
-    def _schedule_pump(self) -> None:
-        if not self._pump_scheduled:
-            self._pump_scheduled = True
-            self._context.loop.call_soon(self._pump)
-
     def _pump(self) -> None:
-        self._pump_scheduled = False
         while (group := self._sequencer.next_group()) is not None:
             GroupStore(self._context, group, self._ended).start()
 
@@ -103,8 +92,8 @@ class LocalSequencer:
         if released.appends:
             tail = LogletTail(TailState.OPEN, released.known_global_tail)
             self.known_tail.set(tail)
-            for on_appended, first_offset in released.appends:
-                on_appended(AppendResult(status, first_offset))
+            for placed in released.appends:
+                placed.token(AppendResult(status, placed.first_offset))
             if self._release is None:
                 self._release = self._context.loop.call_later(RELEASE_AFTER_S, self._announce_tail)
         self._pump()

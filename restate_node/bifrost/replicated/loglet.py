@@ -26,14 +26,13 @@ from restate_node.bifrost.replicated.procedures import Procedures, contiguous
 from restate_node.bifrost.replicated.record_cache import RecordCache
 from restate_node.bifrost.replicated.transfer_time import ReadPatience, transfer_s
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.log.loglet_runs import Span, part, span
+from restate_node.protocol.log.loglet_runs import Span, joined, part, span
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import (
     GenerationalNodeId,
-    LogletId,
     PlainNodeId,
     loglet_log,
     loglet_segment,
@@ -59,6 +58,8 @@ SEQUENCER_TIMEOUT_S: Final = 0.5
 READ_TIMEOUT_S: Final = 2.0
 TAIL_POLL_S: Final = 1.0
 OWN_POLL_SHARE: Final = 0.75
+JOINED_BYTES_MAX: Final = 64 * 1024
+"""A read joins small runs up to this size, because consumers have a fixed cost for each run."""
 
 IsAlive = Callable[[GenerationalNodeId], bool]
 """Whether the failure detector considers this generation of a node alive."""
@@ -89,22 +90,9 @@ class ReplicatedLoglet:
         self._proven_end: LogletTail | None = None
         self._prefer_own = True
         self._patience = ReadPatience(READ_TIMEOUT_S)
-
-    @property
-    def id(self) -> LogletId:
-        return self._nodes.params.loglet_id
-
-    @property
-    def keeps_order(self) -> bool:
-        return self._sequencer is not None
-
-    @property
-    def tells_tail(self) -> bool:
-        return self._sequencer is not None
-
-    @property
-    def known_tail(self) -> Watch[LogletTail]:
-        return self._sequencer.known_tail if self._sequencer is not None else self._remote_tail
+        self.id = nodes.params.loglet_id
+        self.keeps_order = self.tells_tail = sequencer is not None
+        self.known_tail = self._remote_tail if sequencer is None else sequencer.known_tail
 
     # ------------------------------------------------------------ append
 
@@ -251,7 +239,7 @@ class ReplicatedLoglet:
         window = Span(from_offset, to_offset)
         cached = self._cache.read(self.id, from_offset, to_offset, bytes_max)
         if cached:
-            runs = [part(run, window) for run in cached]
+            runs = joined([part(run, window) for run in cached], JOINED_BYTES_MAX)
             last = runs[-1]
             tail = LogletOffset(last.first_offset + last.count)
             header = LogletHeader(Status.OK, tail, self.known_tail.value.offset, False)
@@ -268,7 +256,7 @@ class ReplicatedLoglet:
                 continue
             if answer.trim_point >= window.first:
                 return answer
-            runs = contiguous(answer.runs, window.first)
+            runs = joined(contiguous(answer.runs, window.first), JOINED_BYTES_MAX)
             if runs:
                 self._counts[metrics.RECORDS_READ] += span(runs[-1]).tail - window.first
                 return Records(answer.header, answer.trim_point, span(runs[-1]).tail, runs)

@@ -76,7 +76,8 @@ class RecordCache:
 
     def add(self, loglet: LogletId, run: StoredRun) -> None:
         """Cache a run. The runs of one loglet MUST come in offset order."""
-        if cost(run) > self._bytes_max // 4:
+        size_bytes = cost(run)
+        if size_bytes > self._bytes_max // 4:
             self.forget(loglet)
             return
         runs = self._loglets.get(loglet)
@@ -84,7 +85,7 @@ class RecordCache:
             runs = self._loglets[loglet] = _Runs()
         runs.add(run)
         self._order.append(runs)
-        self._bytes += cost(run)
+        self._bytes += size_bytes
         while self._bytes > self._bytes_max:
             self._drop_oldest()
 

@@ -36,18 +36,19 @@ The `Graylist` belongs to the sequencer, and its groups share it. So a slow log 
 timeout, not one per group. A log server leaves the graylist after a while, or when it answers. It
 is also used if there is no write quorum without it.
 
-The local sequencer of `bifrost` drives this module. It sends the messages, runs the timeout of a
-wave (longer for large groups) and the pause, and calls `Sequencer.committed` or `Sequencer.seal` at
+The local sequencer of `bifrost` drives this module. It sends the messages, each with a timeout
+(longer for large groups), runs the pause, and calls `Sequencer.committed` or `Sequencer.seal` at
 the end.
 """
 
 from __future__ import annotations
 
 from collections.abc import Set
-from dataclasses import dataclass
 from enum import Enum
 from random import Random
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.spread import NoSpread, SpreadChoice, choose_spread
@@ -55,32 +56,27 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.log_messages import Status
 
 
-@dataclass(frozen=True, slots=True)
-class SendStore:
+class SendStore(msgspec.Struct, frozen=True):
     """Send the group to this node."""
 
     node: PlainNodeId
 
 
-@dataclass(frozen=True, slots=True)
-class Committed:
+class Committed(msgspec.Struct, frozen=True):
     """The group is durable on a write quorum."""
 
 
-@dataclass(frozen=True, slots=True)
-class SealedByMajority:
+class SealedByMajority(msgspec.Struct, frozen=True):
     """The loglet is sealed. Repair decides whether this group is part of it."""
 
 
-@dataclass(frozen=True, slots=True)
-class NextWaveAfter:
+class NextWaveAfter(msgspec.Struct, frozen=True):
     """Call `next_wave` after this pause. Answers that arrive earlier still count."""
 
     milliseconds: int
 
 
-@dataclass(frozen=True, slots=True)
-class NodesetFailed:
+class NodesetFailed(msgspec.Struct, frozen=True):
     """This nodeset cannot store the group. `reason` is for the operator."""
 
     reason: str
@@ -149,9 +145,9 @@ class AppendWave:
         "_graylist",
         "_quorum",
         "_random",
-        "_waiting",
         "committed",
         "phase",
+        "waiting",
         "waves",
     )
 
@@ -167,7 +163,7 @@ class AppendWave:
         self._random = random
         self._graylist = graylist
         self._back_off_ms = back_off_ms
-        self._waiting: set[PlainNodeId] = set()
+        self.waiting: set[PlainNodeId] = set()
         self.committed: set[PlainNodeId] = set()
         self.phase = WavePhase.NEW
         self.waves = 0
@@ -189,7 +185,7 @@ class AppendWave:
             return self._give_up(choice.reason)
         self.phase = WavePhase.WAITING
         self.waves += 1
-        self._waiting.update(choice.nodes)
+        self.waiting.update(choice.nodes)
         return [SendStore(node) for node in choice.nodes]
 
     def replied(self, node: PlainNodeId, status: Status, now_ms: int) -> list[WaveEffect]:
@@ -202,28 +198,19 @@ class AppendWave:
             self._graylist.sealed.add(node)
         elif status not in _TRANSIENT:
             self._graylist.punish(node, now_ms)
-        self._waiting.discard(node)
+        self.waiting.discard(node)
         return self._judge()
 
     def failed(self, node: PlainNodeId, now_ms: int) -> list[WaveEffect]:
-        """Record a failed request. Whether the log server has stored the group is unknown."""
+        """Record a request that failed or timed out. The log server may have stored the group."""
         if self.phase is WavePhase.ENDED:
             return []
         self._graylist.punish(node, now_ms)
-        self._waiting.discard(node)
-        return self._judge()
-
-    def timed_out(self, now_ms: int) -> list[WaveEffect]:
-        """End a wave after its timeout. Log servers that did not answer go on the graylist."""
-        if self.phase is not WavePhase.WAITING:
-            return []
-        for node in self._waiting:
-            self._graylist.punish(node, now_ms)
-        self._waiting.clear()
+        self.waiting.discard(node)
         return self._judge()
 
     def _stored(self, node: PlainNodeId) -> list[WaveEffect]:
-        self._waiting.discard(node)
+        self.waiting.discard(node)
         self._graylist.forgive(node)
         self.committed.add(node)
         if self._quorum.write_quorum(self.committed):
@@ -237,7 +224,7 @@ class AppendWave:
         """
         if self.phase is WavePhase.BACKING_OFF and not self._is_sealed():
             return []
-        if self._quorum.write_quorum(self.committed | self._waiting):
+        if self._quorum.write_quorum(self.committed | self.waiting):
             return []
         if self._is_sealed():
             return self._end(SealedByMajority())
@@ -256,7 +243,7 @@ class AppendWave:
             self._random,
             self._graylist.avoided(now_ms),
             unusable,
-            self.committed | self._waiting,
+            self.committed | self.waiting,
         )
 
     def _is_sealed(self) -> bool:
@@ -267,5 +254,5 @@ class AppendWave:
 
     def _end(self, effect: WaveEffect) -> list[WaveEffect]:
         self.phase = WavePhase.ENDED
-        self._waiting.clear()
+        self.waiting.clear()
         return [effect]

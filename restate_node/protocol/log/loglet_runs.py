@@ -16,8 +16,8 @@ Driven by the loglet worker (answers, backfill), and when a log store is opened.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
 
+import msgspec
 import xxhash
 
 from restate_node.types.log_messages import ChecksumRun, DigestEntry, RecordStatus, StoredRun
@@ -25,7 +25,7 @@ from restate_node.types.offsets import LogletOffset
 from restate_node.types.records import RecordBatch, cut, iterate, join
 
 
-class Span(NamedTuple):
+class Span(msgspec.Struct, frozen=True, order=True):
     """The offsets `[first, tail)`."""
 
     first: LogletOffset
@@ -58,10 +58,10 @@ def holes(spans: Iterable[Span], window: Span) -> list[Span]:
     """The parts of the window that no span covers. A backfill has to write them."""
     missing: list[Span] = []
     position = window.first
-    for first, tail in clipped(spans, window):
-        if first > position:
-            missing.append(Span(position, first))
-        position = max(position, tail)
+    for one in clipped(spans, window):
+        if one.first > position:
+            missing.append(Span(position, one.first))
+        position = max(position, one.tail)
     if position < window.tail:
         missing.append(Span(position, window.tail))
     return missing
@@ -77,13 +77,16 @@ def digest(spans: Iterable[Span], window: Span, trim_point: LogletOffset) -> lis
     if trimmed >= window.first:
         entries.append(DigestEntry(window.first, trimmed, RecordStatus.TRIMMED))
     rest = Span(LogletOffset(max(window.first, trim_point + 1)), window.tail)
-    for first, tail in merged(clipped(spans, rest)):
-        entries.append(DigestEntry(first, LogletOffset(tail - 1), RecordStatus.EXISTS))
-    return entries
+    return entries + [
+        DigestEntry(one.first, LogletOffset(one.tail - 1), RecordStatus.EXISTS)
+        for one in merged(clipped(spans, rest))
+    ]
 
 
 def joined(runs: Sequence[StoredRun], bytes_max: int) -> list[StoredRun]:
     """Join contiguous runs, up to `bytes_max` each. Larger runs stay as they are."""
+    if len(runs) == 1:
+        return [runs[0]]
     groups: list[list[StoredRun]] = []
     size = 0
     for run in runs:
@@ -115,11 +118,11 @@ def unbroken_from(spans: Iterable[Span], trim_point: LogletOffset) -> LogletOffs
 
 def part(run: StoredRun, window: Span) -> StoredRun:
     """The records of the run inside the window. The two must overlap."""
+    if window.first <= run.first_offset < run.first_offset + run.count <= window.tail:
+        return run
     first = max(run.first_offset, window.first)
     tail = min(run.first_offset + run.count, window.tail)
     assert first < tail, f"run {span(run)} lies outside {window}"
-    if tail - first == run.count:
-        return run
     kept = cut(RecordBatch(run.count, run.body), first - run.first_offset, tail - first)
     return StoredRun(LogletOffset(first), kept.count, kept.body)
 

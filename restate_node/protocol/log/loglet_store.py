@@ -41,6 +41,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
+import msgspec
+
 from restate_node.types.ids import GenerationalNodeId, LogletId
 from restate_node.types.log_messages import (
     GetRecords,
@@ -68,8 +70,7 @@ class PersistedLoglet:
     known_global_tail: LogletOffset = OLDEST_OFFSET
 
 
-@dataclass(frozen=True, slots=True)
-class Admit:
+class Admit(msgspec.Struct, frozen=True):
     """Write the records after `skip`, sync, call `durable(tail)`, then answer OK."""
 
     first_offset: LogletOffset

@@ -25,10 +25,11 @@ Driven by the reader of `bifrost`, which sends GetRecords and WaitForTail and wa
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import TypeAlias
 
-from restate_node.protocol.log.loglet_runs import Span, part, span
+import msgspec
+
+from restate_node.protocol.log.loglet_runs import Span, part
 from restate_node.types.log_messages import Records, StoredRun
 from restate_node.types.logs import Chain, InMemorySegment, ReplicatedSegment, SealMarker, Segment
 from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, Lsn, to_lsn, to_offset
@@ -37,8 +38,7 @@ from restate_node.types.records import RecordBatch
 LogletSegment: TypeAlias = ReplicatedSegment | InMemorySegment
 
 
-@dataclass(frozen=True, slots=True)
-class ReadFrom:
+class ReadFrom(msgspec.Struct, frozen=True):
     """Read `[first, tail)` from a log server of the segment's loglet."""
 
     segment: LogletSegment
@@ -47,29 +47,25 @@ class ReadFrom:
     beyond_global_tail: bool
 
 
-@dataclass(frozen=True, slots=True)
-class AwaitTail:
+class AwaitTail(msgspec.Struct, frozen=True):
     """Everything known to be committed is read. Wait until the loglet passes `offset`."""
 
     segment: LogletSegment
     offset: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class AwaitChain:
+class AwaitChain(msgspec.Struct, frozen=True):
     """The log is sealed here. Wait for the next segment."""
 
 
-@dataclass(frozen=True, slots=True)
-class Gap:
+class Gap(msgspec.Struct, frozen=True):
     """The LSNs `[first, last]`, inclusive, are trimmed."""
 
     first: Lsn
     last: Lsn
 
 
-@dataclass(frozen=True, slots=True)
-class RecordRun:
+class RecordRun(msgspec.Struct, frozen=True):
     """Consecutive records, starting at `first`."""
 
     first: Lsn
@@ -82,55 +78,59 @@ ReadStep: TypeAlias = ReadFrom | AwaitTail | AwaitChain | Gap
 class ReadCursor:
     """One reader's position. Deliveries advance it."""
 
-    __slots__ = ("_chain", "_global_tail", "_segment", "position")
+    __slots__ = ("_chain", "_end", "_global_tail", "_segment", "position")
 
     def __init__(self, chain: Chain, position: Lsn) -> None:
         self._chain = chain
         self._segment: Segment | None = None
+        """The segment at the position. None below the head of the chain."""
+        self._end: Lsn | None = None
+        """Where the next segment begins, if there is one."""
         self._global_tail = OLDEST_OFFSET
         self.position = position
+        self._enter()
 
     def chain_changed(self, chain: Chain) -> None:
         """Use a newer version of the chain. The known tail of an open segment is kept."""
         self._chain = chain
+        self._enter()
 
     def tail_moved(self, segment: Segment, known_global_tail: LogletOffset) -> None:
         """Record that everything below this tail is committed in the segment. Ignored if the cursor
         is in another segment.
         """
-        current = self._enter()
+        current = self._segment
         if current is None or current.index != segment.index:
             return
-        self._global_tail = max(self._global_tail, known_global_tail)
+        if known_global_tail > self._global_tail:
+            self._global_tail = known_global_tail
 
     def next_step(self) -> ReadStep:
         """Decide what to do now. A returned Gap counts as delivered."""
-        segment = self._enter()
+        segment = self._segment
         if segment is None:
             return self._skip(self._chain.head.base_lsn)
         if isinstance(segment, SealMarker):
             return AwaitChain()
-        first, tail, is_sealed = self._window(segment)
-        if first >= tail:
-            return AwaitTail(segment, LogletOffset(first + 1))
-        return ReadFrom(segment, first, tail, is_sealed)
+        window = self._window(segment)
+        if window.first >= window.tail:
+            return AwaitTail(segment, LogletOffset(window.first + 1))
+        return ReadFrom(segment, window.first, window.tail, self._end is not None)
 
     def received(self, asked: ReadFrom, answer: Records) -> tuple[Gap | RecordRun, ...]:
         """Deliver the records that continue at the position, and ignore the rest of the answer."""
         self.tail_moved(asked.segment, answer.header.known_global_tail)
-        segment = self._enter()
+        segment = self._segment
         if segment is None or isinstance(segment, SealMarker):
             return ()
         if segment.index != asked.segment.index:
             return ()  # a late answer for a finished segment
-        delivered: list[Gap | RecordRun] = []
-        first, tail, _ = self._window(segment)
-        trimmed = LogletOffset(min(answer.trim_point + 1, tail))
-        if trimmed > first:
-            delivered.append(self._skip(to_lsn(segment.base_lsn, trimmed)))
-            first = trimmed
-        delivered += self._take(segment, answer.runs, Span(first, tail))
-        return tuple(delivered)
+        window = self._window(segment)
+        trimmed = LogletOffset(min(answer.trim_point + 1, window.tail))
+        if trimmed <= window.first:
+            return tuple(self._take(segment, answer.runs, window))
+        gap = self._skip(to_lsn(segment.base_lsn, trimmed))
+        return gap, *self._take(segment, answer.runs, Span(trimmed, window.tail))
 
     def _take(
         self, segment: LogletSegment, runs: Sequence[StoredRun], window: Span
@@ -139,8 +139,7 @@ class ReadCursor:
         taken: list[RecordRun] = []
         position = window.first
         for run in runs:
-            ends = span(run).tail
-            if ends <= position:
+            if run.first_offset + run.count <= position:
                 continue
             if run.first_offset > position or position >= window.tail:
                 break
@@ -148,26 +147,30 @@ class ReadCursor:
             first = to_lsn(segment.base_lsn, position)
             taken.append(RecordRun(first, RecordBatch(piece.count, piece.body)))
             position = LogletOffset(position + piece.count)
-        self.position = to_lsn(segment.base_lsn, position)
+        self._advance(to_lsn(segment.base_lsn, position))
         return taken
 
-    def _enter(self) -> Segment | None:
-        """The segment at the position. Entering another one resets the known tail."""
+    def _advance(self, to: Lsn) -> None:
+        self.position = to
+        if self._end is not None and to >= self._end:
+            self._enter()
+
+    def _enter(self) -> None:
+        """Find the segment at the position. Entering another one resets the known tail."""
         segment = self._chain.segment_for(self.position)
         if segment is None or self._segment is None or segment.index != self._segment.index:
             self._global_tail = OLDEST_OFFSET
         self._segment = segment
-        return segment
+        self._end = self._chain.head.base_lsn if segment is None else self._chain.end_of(segment)
 
-    def _window(self, segment: LogletSegment) -> tuple[LogletOffset, LogletOffset, bool]:
-        """The window `[first, tail)` that may be read, and whether the chain has fixed its tail."""
-        first = to_offset(segment.base_lsn, self.position)
-        end = self._chain.end_of(segment)
-        tail = self._global_tail if end is None else to_offset(segment.base_lsn, end)
-        return first, LogletOffset(tail), end is not None
+    def _window(self, segment: LogletSegment) -> Span:
+        """The offsets that may be read."""
+        base, end = segment.base_lsn, self._end
+        tail = self._global_tail if end is None else to_offset(base, end)
+        return Span(to_offset(base, self.position), tail)
 
     def _skip(self, to: Lsn) -> Gap:
         """Skip to `to`, and return the gap."""
         gap = Gap(self.position, Lsn(to - 1))
-        self.position = to
+        self._advance(to)
         return gap

@@ -33,7 +33,9 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import asdict, dataclass
 from enum import Enum
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
+
+import msgspec
 
 from restate_node.types.log_messages import AppendStatus
 from restate_node.types.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
@@ -72,7 +74,7 @@ class SequencerPhase(Enum):
     """Acknowledges nothing any more."""
 
 
-class Placed(NamedTuple, Generic[Token]):
+class Placed(msgspec.Struct, Generic[Token], frozen=True):
     """The batch of `token` starts at `first_offset`."""
 
     token: Token
@@ -86,8 +88,7 @@ class AppendRefused:
     status: AppendStatus
 
 
-@dataclass(frozen=True, slots=True)
-class StoreGroup(Generic[Token]):
+class StoreGroup(msgspec.Struct, Generic[Token], frozen=True):
     """Batches that are stored together."""
 
     first_offset: LogletOffset
@@ -100,8 +101,7 @@ class StoreGroup(Generic[Token]):
         return LogletOffset(self.first_offset + self.batch.count)
 
 
-@dataclass(frozen=True, slots=True)
-class Released(Generic[Token]):
+class Released(msgspec.Struct, Generic[Token], frozen=True):
     """Answer these appends with OK, in this order, and announce the global tail. Empty if an
     earlier group is pending.
     """
@@ -120,7 +120,7 @@ class Unresolved(Generic[Token]):
     """Certainly not written."""
 
 
-class _Waiting(NamedTuple, Generic[Token]):
+class _Waiting(msgspec.Struct, Generic[Token], frozen=True):
     batch: RecordBatch
     placed: Placed[Token]
 

@@ -20,14 +20,15 @@ from dataclasses import dataclass
 from random import Random
 from typing import TypeAlias
 
+import msgspec
+
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId, plain_text
 
 _NOBODY: frozenset[PlainNodeId] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
-class Spread:
+class Spread(msgspec.Struct, frozen=True):
     """Send to these nodes, in this order. With `graylist_dropped`, forget the given graylist."""
 
     nodes: tuple[PlainNodeId, ...]
@@ -69,5 +70,6 @@ def choose_spread(
 
 def _shuffled(nodes: frozenset[PlainNodeId], random: Random) -> tuple[PlainNodeId, ...]:
     ordered = sorted(nodes)  # the order of a set is not reproducible
-    random.shuffle(ordered)
+    if len(ordered) > 1:
+        random.shuffle(ordered)
     return tuple(ordered)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 import xxhash
@@ -70,7 +70,7 @@ class CorruptStore(Exception):
     """A stored value is damaged. The log server must not answer from it."""
 
 
-class Put(NamedTuple):
+class Put(msgspec.Struct, frozen=True):
     """One row to write. It is kept until it is durable, so a run shares its records with others."""
 
     family: str
@@ -89,7 +89,7 @@ class Put(NamedTuple):
         return len(self.head) + len(self.body)
 
 
-class DeleteRange(NamedTuple):
+class DeleteRange(msgspec.Struct, frozen=True):
     """Rows `[start, end)` to delete."""
 
     family: str

@@ -13,8 +13,10 @@ out such records, because a repair relies on every record of a digest.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar, assert_never
+from functools import partial
+from typing import Final, TypeVar, assert_never
 
+import msgspec
 import structlog
 
 from restate_node.fabric.router import Reply
@@ -79,7 +81,7 @@ CHECKED_BYTES_MAX: Final = 2 * 1024 * 1024
 Waited = TypeVar("Waited", LogletOffset, Status)
 
 
-class _TailWaiter(NamedTuple):
+class _TailWaiter(msgspec.Struct, frozen=True):
     offset: LogletOffset
     committed: bool
     reply: Reply
@@ -223,6 +225,8 @@ class LogletWorker:
     def records(self, request: GetRecords) -> Records:
         """The stored records of the requested window."""
         first, tail = self.state.readable(request)
+        if tail > self.state.local_tail:
+            self._writer.settle()  # other log servers have committed what is only staged here
         window = Span(first, tail)
         runs, next_offset = loglet_runs.answer(
             self._store.runs(self.state.loglet, window) if first < tail else [],
@@ -296,11 +300,11 @@ class LogletWorker:
         doubt = Span(admit.first_offset, admit.tail) if admit.backfill else None
         if doubt is not None:
             self._doubtful.append(doubt)
-        self._write(rows, lambda done: self._store_written(admit.tail, doubt, reply, done))
+        self._write(rows, partial(self._store_written, admit.tail, doubt, reply))
 
     def _write(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
         self._writes += 1
-        self._writer.stage(rows, lambda done: self._written(on_durable, done))
+        self._writer.stage(rows, partial(self._written, on_durable))
 
     def _written(self, on_durable: OnDurable, done: bool) -> None:
         self._writes -= 1
@@ -385,12 +389,12 @@ class LogletWorker:
     def _wake_tail_waiters(self) -> None:
         if not self._tail_waiters:
             return
-        due = [waiter for waiter in self._tail_waiters if self._is_due(waiter)]
-        if not due:
-            return
-        self._tail_waiters = [waiter for waiter in self._tail_waiters if not self._is_due(waiter)]
-        for waiter in due:
-            waiter.reply(self.state.header())
+        waiting, self._tail_waiters = self._tail_waiters, []
+        for waiter in waiting:
+            if self._is_due(waiter):
+                waiter.reply(self.state.header())
+            else:
+                self._tail_waiters.append(waiter)
 
     def _is_due(self, waiter: _TailWaiter) -> bool:
         tail = self.state.known_global_tail

@@ -1,5 +1,7 @@
-"""Group commit: all that loglets stage in one turn is one write; one fsync covers every write that
-came before it.
+"""Group commit: all that loglets stage during one fsync is one write, and the next fsync covers it.
+
+A write has a fixed cost, so small rows wait for the next fsync. Many bytes are written earlier,
+while the disk works, so that no write holds the loop for long.
 
 If the disk fails, the writer accepts no more records until a restart (fail-safe). After a failed
 fsync the content of the disk is unknown, and a later fsync that succeeds proves nothing about the
@@ -17,21 +19,32 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
+import msgspec
 import structlog
 
 from restate_node.roles.log_server.log_store import Change, Put
 from restate_node.runtime.full_disk import FULL_PAUSE_S
 from restate_node.runtime.ports import KeyValueStore, StoreBusy, StoreError, StoreFull, WriteBatch
+from restate_node.runtime.waiters import Waiters
 
 logger = structlog.get_logger(__name__)
 
 STAGED_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit for rows that are not durable yet. Above it, the log server asks callers to retry."""
+GATHERED_BYTES_MAX: Final = 64 * 1024
+"""Above this, staged rows are written without waiting for the next fsync."""
 BUSY_PAUSE_S: Final = 0.005
 
 OnDurable = Callable[[bool], None]
 """Called exactly once: with True when the rows are durable, with False if the disk failed."""
-Staged = tuple[Sequence[Change], OnDurable]
+
+
+class Staged(msgspec.Struct, frozen=True):
+    """The rows of one caller, and the memory that they use until they are durable."""
+
+    rows: Sequence[Change]
+    size_bytes: int
+    on_durable: OnDurable
 
 
 class Writer:
@@ -43,9 +56,9 @@ class Writer:
         self._loop = asyncio.get_running_loop()
         self._staged: list[Staged] = []
         self._written: list[Staged] = []
-        self._wake = asyncio.Event()
+        self._work = Waiters()
         self._failed = False
-        self._flush_scheduled = False
+        self._gathered_bytes = 0
         self._bytes = 0
         self.awaits_space = False
         """Whether the disk is full. While the store is opened again, it cannot be read either."""
@@ -56,17 +69,18 @@ class Writer:
         return self._bytes >= STAGED_BYTES_MAX or self.awaits_space
 
     def stage(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
-        """Write rows, together with the others of this turn. Callbacks are called in the order of
-        staging.
-        """
+        """Write rows and sync them. Callbacks are called in the order of staging."""
         if self._failed:
             self._loop.call_soon(on_durable, False)
             return
-        self._staged.append((rows, on_durable))
-        self._bytes += _size(rows)
-        if not self._flush_scheduled:
-            self._flush_scheduled = True
-            self._loop.call_soon(self._flush)
+        size_bytes = sum([row.size_bytes for row in rows if isinstance(row, Put)])
+        self._staged.append(Staged(rows, size_bytes, on_durable))
+        self._bytes += size_bytes
+        self._gathered_bytes += size_bytes
+        self._work.wake()
+        if self._gathered_bytes > GATHERED_BYTES_MAX:
+            self._gathered_bytes = 0
+            self._loop.call_soon(self.settle)
 
     def stop(self) -> None:
         """Stop writing, because the store will be closed. Reject staged rows."""
@@ -78,21 +92,24 @@ class Writer:
         """Write the staged rows, so that reads of the store include them. False if the store is
         busy.
         """
-        if self._staged and not self._failed:
+        if self._staged and not self.awaits_space:
             self._write()
         return not self._staged and not self.awaits_space
 
     async def run(self) -> None:
-        """Sync written rows in rounds. Cancellation abandons the callbacks: their stores are then
+        """Write and sync in rounds. Cancellation abandons the callbacks: their stores are then
         neither acknowledged nor rejected.
         """
         while True:
-            await self._wake.wait()
-            self._wake.clear()
+            self.settle()
             if self.awaits_space:
                 await self._reopen()
-            if self._written:
+            elif self._written:
                 await self._sync()
+            elif self._staged:
+                await asyncio.sleep(BUSY_PAUSE_S)
+            else:
+                await self._work.wait()
 
     async def _sync(self) -> None:
         syncing, self._written = self._written, []
@@ -105,15 +122,14 @@ class Writer:
         except StoreError as error:
             self._fail(error, syncing)
             return
-        self._bytes -= sum([_size(rows) for rows, _ in syncing])
-        for _, on_durable in syncing:
-            on_durable(True)
+        for staged in syncing:
+            self._bytes -= staged.size_bytes
+            staged.on_durable(True)
 
     def _await_space(self, error: StoreFull) -> None:
         if not self.awaits_space:
             logger.warning("log server waiting for disk space", reason=str(error))
         self.awaits_space = True
-        self._wake.set()
 
     async def _reopen(self) -> None:
         """Wait until all unsynced rows are written again, or the store fails permanently."""
@@ -136,17 +152,6 @@ class Writer:
             self.awaits_space = False
             logger.info("log server has disk space again")
 
-    def _flush(self) -> None:
-        self._flush_scheduled = False
-        if self._failed:
-            staged, self._staged = self._staged, []
-            self._deny(staged)
-        elif self._staged and not self.awaits_space:
-            self._write()
-            if self._staged:
-                self._flush_scheduled = True
-                self._loop.call_later(BUSY_PAUSE_S, self._flush)
-
     def _write(self) -> None:
         """Write all staged rows in one batch. They stay staged while the store is busy or full."""
         staged, self._staged = self._staged, []
@@ -162,32 +167,27 @@ class Writer:
         except StoreError as error:
             self._fail(error, staged)
             return
-        self._written.extend(staged)
-        self._wake.set()
+        self._written += staged
+        self._gathered_bytes = 0
 
     def _batch(self, staged: Sequence[Staged]) -> WriteBatch:
         batch = self._store.batch()
-        for rows, _ in staged:
-            for row in rows:
+        for one in staged:
+            for row in one.rows:
                 if isinstance(row, Put):
                     batch.put(row.family, row.key, row.value)
                 else:
-                    batch.delete_range(*row)
+                    batch.delete_range(row.family, row.start, row.end)
         return batch
 
     def _fail(self, error: StoreError, waiting: list[Staged]) -> None:
         self._failed = True
         logger.error("log store failed; no more stores are accepted", error=str(error))
         self._on_failure(error)
-        waiting = waiting + self._written
-        self._written = []
+        waiting = waiting + self._written + self._staged
+        self._written, self._staged = [], []
         self._deny(waiting)
 
     def _deny(self, waiting: list[Staged]) -> None:
-        for _, on_durable in waiting:
-            on_durable(False)
-
-
-def _size(rows: Sequence[Change]) -> int:
-    """The memory that a row uses until it is durable."""
-    return sum([row.size_bytes for row in rows if isinstance(row, Put)])
+        for staged in waiting:
+            staged.on_durable(False)

@@ -27,6 +27,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
+from queue import SimpleQueue
 
 from restate_node.runtime.ports import StoreError
 
@@ -40,8 +41,9 @@ class GroupCommit:
         """`commit` raises StoreError when durability is in doubt; `name` names the thread."""
         self._commit = commit
         self._name = name
-        self._gathering: Waiters = []
-        self._changed = threading.Condition()
+        self._joined = SimpleQueue[asyncio.Future[None] | None]()
+        """The callers of the next round. None comes last, and ends the thread."""
+        self._joining = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stopping = False
         self._rounds = 0
@@ -60,15 +62,13 @@ class GroupCommit:
         """
         loop = asyncio.get_running_loop()
         waiter = loop.create_future()
-        if self.failure is not None or self._stopping:
-            waiter.set_exception(self.failure or StoreError("the store is closed: reopen it"))
-            return waiter
-        if self._thread is None:
-            self._start(loop)
-        with self._changed:
-            self._gathering.append(waiter)
-            if len(self._gathering) == 1:
-                self._changed.notify()
+        with self._joining:
+            if self.failure is not None or self._stopping:
+                waiter.set_exception(self.failure or StoreError("the store is closed: reopen it"))
+                return waiter
+            if self._thread is None:
+                self._start(loop)
+            self._joined.put(waiter)
         return waiter
 
     def fail(self, failure: StoreError) -> None:
@@ -80,9 +80,9 @@ class GroupCommit:
         """Complete the rounds that have callers, and end the thread. Blocks, so do not call it on
         the loop.
         """
-        with self._changed:
+        with self._joining:
             self._stopping = True
-            self._changed.notify()
+            self._joined.put(None)
         if self._thread is not None:
             self._thread.join()
 
@@ -94,7 +94,7 @@ class GroupCommit:
         self._thread.start()
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
-        while (waiters := self._take_round()) is not None:
+        while waiters := self._take_round():
             if self.failure is None:
                 self._commit_round()
             try:
@@ -102,14 +102,15 @@ class GroupCommit:
             except RuntimeError:  # the loop is closed, and its callers ended with it
                 return
 
-    def _take_round(self) -> Waiters | None:
-        with self._changed:
-            while not self._gathering:
-                if self._stopping:
-                    return None
-                self._changed.wait()
-            waiters, self._gathering = self._gathering, []
-            return waiters
+    def _take_round(self) -> Waiters:
+        """Wait for a caller, and take all that have joined. Empty after the last round."""
+        waiters: Waiters = []
+        while (waiter := self._joined.get()) is not None:
+            waiters.append(waiter)
+            if self._joined.empty():
+                return waiters
+        self._joined.put(None)  # for the next call
+        return waiters
 
     def _commit_round(self) -> None:
         self._rounds += 1

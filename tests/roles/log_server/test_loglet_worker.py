@@ -482,3 +482,17 @@ def test_a_trim_survives_a_damaged_row() -> None:
         assert not server.running.done() and not server.failures
 
     tell(story)
+
+
+def test_committed_records_can_be_read_while_they_are_only_staged() -> None:
+    """Goal: a reader need not ask elsewhere if this disk is the slowest. Method: the second store
+    announces that the first is committed; read before the writer has its turn.
+    """
+
+    async def story(server: Server) -> None:
+        answers = [server.send(store(1, 2)), server.send(store(3, 1, known=3))]
+        assert server.offsets() == [1, 2]
+        assert not any(answer.done() for answer in answers)
+        assert [(await answer).status for answer in answers] == [Status.OK, Status.OK]
+
+    tell(story)
