@@ -150,11 +150,11 @@ async def _pass_one(store: KeyValueStore, reader: TableReader, queue: Queue, num
 async def _write(store: KeyValueStore, rows: Sequence[Mutation]) -> None:
     while True:
         batch = store.batch()
-        for key, value in rows:
-            if value is None:
-                batch.delete(FAMILY, key)
+        for row in rows:
+            if row.value is None:
+                batch.delete(FAMILY, row.key)
             else:
-                batch.put(FAMILY, key, value)
+                batch.put(FAMILY, row.key, row.value)
         try:
             return store.write(batch)
         except StoreBusy:

@@ -21,12 +21,12 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from restate_node.types.ids import PartitionId
-from restate_node.types.wal import Dedup, IngressProducer, PartitionProducer, SelfProposal
+from restate_node.types.wal import Dedup, IngressProducer, SelfProposal
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Self:
-    """The leader of this partition, whichever node it is."""
+    """The leader of this partition, whichever node it is. `SELF` is the only instance."""
 
 
 Producer: TypeAlias = Self | PartitionId | bytes
@@ -40,22 +40,14 @@ Number: TypeAlias = tuple[int, int]
 
 def producer_of(dedup: Dedup) -> Producer:
     """The writer of a record."""
-    match dedup:
-        case SelfProposal():
-            return SELF
-        case IngressProducer(producer):
-            return producer
-        case PartitionProducer(partition):
-            return partition
+    if isinstance(dedup, SelfProposal):
+        return SELF
+    return dedup.producer if isinstance(dedup, IngressProducer) else dedup.partition
 
 
 def number_of(dedup: Dedup) -> Number:
     """The record's number in the sequence of its writer."""
-    match dedup:
-        case SelfProposal(epoch, sequence):
-            return epoch, sequence
-        case IngressProducer(_, sequence) | PartitionProducer(_, sequence):
-            return 0, sequence
+    return dedup.epoch if type(dedup) is SelfProposal else 0, dedup.sequence
 
 
 def is_new(highest: Number | None, number: Number) -> bool:

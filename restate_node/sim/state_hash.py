@@ -24,8 +24,8 @@ class StateHash:
 
     def change(self, before: TableReader, mutations: Iterable[Mutation]) -> None:
         """Update the hash for rows that are about to be written."""
-        for key, value in mutations:
-            self._sum += _hash(key, value) - _hash(key, before.get(key))
+        for row in mutations:
+            self._sum += _hash(row.key, row.value) - _hash(row.key, before.get(row.key))
         self._sum &= _MASK
 
     def __str__(self) -> str:

@@ -36,7 +36,6 @@ from restate_node.types.wal import (
     Invoke,
     KeepPiece,
     NotifyInPieces,
-    PartitionProducer,
     PatchStateInTurn,
     PauseQueue,
     SelfProposal,
@@ -64,6 +63,7 @@ _NEW_COMMANDS: Final = (
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
+_FORMATS: Final = frozenset(map(int, Format))
 _FIRST: Final = bytes((Format.FIRST,))
 _SECOND: Final = bytes((Format.SECOND,))
 _encoder = msgspec.msgpack.Encoder()
@@ -81,11 +81,13 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
 
 def _is_new(command: Command) -> bool:
     """Whether the command needs a format above 1."""
-    if isinstance(command, Invoke):
+    if type(command) is Invoke:
         return command.invocation.pieces > 0 or command.invocation.target.scope is not None
-    if isinstance(command, AttemptProgress):
-        backs_off = isinstance(command.end, BackingOff)
-        return backs_off or any(entry.is_scoped for entry in command.entries)
+    if type(command) is AttemptProgress:
+        for entry in command.entries:
+            if entry.is_scoped:
+                return True
+        return type(command.end) is BackingOff
     return isinstance(command, _NEW_COMMANDS)
 
 
@@ -96,18 +98,22 @@ def format_of_record(record: bytes | memoryview) -> int:
 
 def decode_record(record: bytes | memoryview) -> Envelope | Unreadable:
     """Decode a record. Never raises."""
-    if not len(record):
-        return Unreadable("the record is empty: the log is damaged")
-    if record[0] < Format.FIRST:
-        return Unreadable("the record is damaged: it has no format")
-    if (reason := objection(record[0])) is not None:
-        return Unreadable(f"the record has {reason}", is_newer=True)
+    if not record or record[0] not in _FORMATS:
+        return _without_known_format(record)
     payload = memoryview(record)[1:]
     try:
         envelope = _decoder.decode(payload)
     except _DAMAGED as error:
         return _unreadable(payload, error)
     return _checked(envelope)
+
+
+def _without_known_format(record: bytes | memoryview) -> Unreadable:
+    if not record:
+        return Unreadable("the record is empty: the log is damaged")
+    if (reason := objection(record[0])) is not None:
+        return Unreadable(f"the record has {reason}", is_newer=True)
+    return Unreadable("the record is damaged: it has no format")
 
 
 def _checked(envelope: Envelope) -> Envelope | Unreadable:
@@ -117,7 +123,7 @@ def _checked(envelope: Envelope) -> Envelope | Unreadable:
         return Unreadable("the record is damaged: its dedup is not a producer and its number")
     if not 0 <= envelope.at_ms <= _KEY_MAX:
         return Unreadable("the record is damaged: its time is not one")
-    if isinstance(envelope.command, UpdateDurability) and not _is_point(envelope.command):
+    if type(envelope.command) is UpdateDurability and not _is_point(envelope.command):
         return Unreadable("the record is damaged: its durable point is not an LSN and a time")
     return envelope
 
@@ -129,13 +135,11 @@ def _is_point(command: UpdateDurability) -> bool:
 def _is_sound(dedup: Dedup) -> bool:
     if not 0 <= dedup.sequence <= _KEY_MAX:
         return False
-    match dedup:
-        case SelfProposal(epoch):
-            return 0 <= epoch <= _KEY_MAX
-        case IngressProducer(producer):
-            return len(producer) == PRODUCER_ID_BYTES
-        case PartitionProducer(partition):
-            return 0 <= partition <= PARTITIONS_MAX
+    if isinstance(dedup, SelfProposal):
+        return 0 <= dedup.epoch <= _KEY_MAX
+    if isinstance(dedup, IngressProducer):
+        return len(dedup.producer) == PRODUCER_ID_BYTES
+    return 0 <= dedup.partition <= PARTITIONS_MAX
 
 
 def _unreadable(payload: memoryview, error: Exception) -> Unreadable:

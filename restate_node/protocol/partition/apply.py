@@ -54,8 +54,8 @@ def apply(
         return []
     machine = Machine(partition, codec, transaction, envelope.at_ms)
     _perform(machine, envelope.partition_key, envelope.command)
-    while machine.messages:
-        _perform(machine, *machine.messages.popleft())
+    for partition_key, message in machine.messages:  # each may append further ones
+        _perform(machine, partition_key, message)
     release_sent(machine, envelope.dedup)
     if machine.scheduler is not None:
         start_admitted(machine)
@@ -74,8 +74,6 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
     match command:
         case wal.Invoke():
             invoke(machine, command)
-        case wal.KeepPiece():
-            keep_piece(machine, command)
         case wal.AttemptProgress():
             progress(machine, command)
         case wal.Respond():
@@ -86,6 +84,8 @@ def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None
             notifications.take_signal_in_pieces(machine, command)
         case wal.FireTimer():
             notifications.fire_timer(machine, command)
+        case wal.KeepPiece():
+            keep_piece(machine, command)
         case wal.AttachTo():
             notifications.attach_to(machine, command)
         case wal.TruncateOutbox():

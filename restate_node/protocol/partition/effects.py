@@ -6,8 +6,9 @@ because everything that must survive is in the tables.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch
@@ -19,24 +20,21 @@ from restate_node.types.schedules import ScheduleChanged
 from restate_node.types.targets import Target
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderAnnounced:
+class LeaderAnnounced(msgspec.Struct, frozen=True, gc=False):
     """A new leader, of an epoch above all before."""
 
     node: GenerationalNodeId
     epoch: LeaderEpoch
 
 
-@dataclass(frozen=True, slots=True)
-class StatePatched:
+class StatePatched(msgspec.Struct, frozen=True, gc=False):
     """The state of an object was replaced."""
 
     service: str
     key: str
 
 
-@dataclass(frozen=True, slots=True)
-class PatchRejected:
+class PatchRejected(msgspec.Struct, frozen=True, gc=False):
     """The state of an object was not replaced: it has another version than expected."""
 
     service: str
@@ -45,8 +43,7 @@ class PatchRejected:
     found: str
 
 
-@dataclass(frozen=True, slots=True)
-class DurabilityAdvanced:
+class DurabilityAdvanced(msgspec.Struct, frozen=True, gc=False):
     """Records up to the point are safe without the log, since that time."""
 
     point: Lsn
@@ -56,8 +53,7 @@ class DurabilityAdvanced:
 # ---------------------------------------------------------------- invocations
 
 
-@dataclass(frozen=True, slots=True)
-class Accepted:
+class Accepted(msgspec.Struct, frozen=True, gc=False):
     """A call is in the log; its submitters get an answer."""
 
     invocation: RawInvocationId
@@ -67,51 +63,45 @@ class Accepted:
     start_at_ms: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class ArgumentMissing:
+class ArgumentMissing(msgspec.Struct, frozen=True, gc=False):
     """A call has no effect, because it came too long after the pieces of its argument."""
 
     invocation: RawInvocationId
     random_seed: int
 
 
-@dataclass(frozen=True, slots=True)
-class Ended:
+class Ended(msgspec.Struct, frozen=True, gc=False):
     """An invocation has an outcome; waiting callers get it."""
 
     invocation: RawInvocationId
     target: Target
     outcome: Outcome
     expires_at_ms: int
-    record: InvocationRecord | None = field(default=None, compare=False, repr=False)
+    record: InvocationRecord | None = None
     """Its last record. None if it had ended before, and a repeated call gets the outcome."""
 
 
-@dataclass(frozen=True, slots=True)
-class RunInvocation:
+class RunInvocation(msgspec.Struct, frozen=True, gc=False):
     """The leader must run the invocation."""
 
     invocation: RawInvocationId
     run: int
 
 
-@dataclass(frozen=True, slots=True)
-class StopRun:
+class StopRun(msgspec.Struct, frozen=True, gc=False):
     """The leader must stop the run of the invocation. Its later reports are dropped."""
 
     invocation: RawInvocationId
 
 
-@dataclass(frozen=True, slots=True)
-class RunAgainNow:
+class RunAgainNow(msgspec.Struct, frozen=True, gc=False):
     """The leader must start the next attempt of that run now."""
 
     invocation: RawInvocationId
     run: int
 
 
-@dataclass(frozen=True, slots=True)
-class Stored:
+class Stored(msgspec.Struct, frozen=True, gc=False):
     """Entries of a run were stored. The journal now has `entries` entries, of which `commands` are
     commands. The notifications are the new ones, in the order in which a handler must see them.
     `is_report`: they were in a report of the run.
@@ -125,30 +115,25 @@ class Stored:
     is_report: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class TimerSet:
+class TimerSet(msgspec.Struct, frozen=True, gc=False):
     """There is a timer that is due at that time."""
 
     at_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class MessageSent:
+class MessageSent(msgspec.Struct, frozen=True, gc=False):
     """There is a message in the outbox."""
 
 
-@dataclass(frozen=True, slots=True)
-class BacklogGrew:
+class BacklogGrew(msgspec.Struct, frozen=True, gc=False):
     """Ingested calls wait in a backlog."""
 
 
-@dataclass(frozen=True, slots=True)
-class BacklogDrained:
+class BacklogDrained(msgspec.Struct, frozen=True, gc=False):
     """A `DrainBacklog` of the leader was applied."""
 
 
-@dataclass(frozen=True, slots=True)
-class Operated:
+class Operated(msgspec.Struct, frozen=True, gc=False):
     """The result of an operation."""
 
     ticket: bytes
@@ -156,8 +141,7 @@ class Operated:
     new_invocation: RawInvocationId | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class RulesApplied:
+class RulesApplied(msgspec.Struct, frozen=True, gc=False):
     """The partition applies this version of the rule book."""
 
     version: int

@@ -43,7 +43,7 @@ _PLACE: Final = struct.Struct(">IQ")
 _TIME_MAX: Final = (1 << 64) - 1
 
 
-class Traits(NamedTuple):
+class Traits(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the members of a group have in common."""
 
     stage: Stage

@@ -18,7 +18,7 @@ the numbers of groups differ between replicas, and no comparison of replicas loo
 release that does not know them leaves them as they are when it applies records. Then the LSN of the
 index is not that of the partition, and the index is built anew, in steps:
 
-    invocations   a b c d e f g h           a commit updates the index up to the mark,
+    invocations   a b c d e f g h           a write updates the index up to the mark,
     built         ───────▲                  the next step takes those behind it
 
 Driven by the partition's store.
@@ -130,9 +130,9 @@ class InvocationIndex:
     ) -> Change:
         """The change of the index for these mutations. `before` returns the rows they replace."""
         change = Change([], {}, {}, self._built)
-        for key, value in mutations:
-            if key < self._built:
-                self._move(change, key, before, value)
+        for mutation in mutations:
+            if mutation.key < self._built:
+                self._move(change, mutation.key, before, mutation.value)
         self._note_groups(change)
         if self.is_built:
             change.mutations.append(Mutation(_COVER, _COVERED.pack(VERSION, applied)))

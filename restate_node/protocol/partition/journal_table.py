@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator
 from typing import Final, assert_never
 
 import msgspec
 
+from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.tables import CorruptTable, Mutation, TableReader, rows_of
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, id_text
@@ -30,8 +30,7 @@ _HEAD: Final = struct.Struct(">HQ")
 _COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
 
 
-@dataclass(frozen=True, slots=True)
-class JournalRow:
+class JournalRow(msgspec.Struct, frozen=True, gc=False):
     """An entry, its place, and when it was added."""
 
     index: int
@@ -82,13 +81,9 @@ def read_journal(tables: TableReader, invocation: RawInvocationId, length: int) 
     """All entries of a journal of that length. Most journals are short, and a scan costs as
     much as several rows that are read one by one.
     """
-    rows: Iterable[tuple[bytes, bytes | None]]
     if length > POINT_READS_MAX:
-        rows = rows_of(tables, ENTRY + invocation)
-    else:
-        keys = [_entry_key(invocation, index) for index in range(length)]
-        rows = [(key, tables.get(key)) for key in keys]
-    return [decode_entry(key, value)[1].entry for key, value in rows if value is not None]
+        return [row.entry for row in journal_of(tables, invocation)]
+    return [entry for index in range(length) if (entry := read_entry(tables, invocation, index))]
 
 
 def write_notification(
@@ -132,10 +127,16 @@ def decode_event(invocation: RawInvocationId, raw: bytes) -> EventRecord:
         raise CorruptTable(f"malformed event of {id_text(invocation)}: {error}") from None
 
 
-def without_journal(tables: TableReader, invocation: RawInvocationId) -> list[Mutation]:
-    """Forget entries, notifications and events."""
-    prefixes = (kind + invocation for kind in (ENTRY, NOTIFICATION, EVENT))
-    return [Mutation(key, None) for prefix in prefixes for key, _ in rows_of(tables, prefix)]
+def without_journal(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> list[Mutation]:
+    """Forget entries, notifications and events. The counts in the record save most scans."""
+    keys = [_entry_key(invocation, index) for index in range(record.entries)]
+    if record.entries > record.commands:
+        keys += (key for key, _ in rows_of(tables, NOTIFICATION + invocation))
+    if record.events:
+        keys += (key for key, _ in rows_of(tables, EVENT + invocation))
+    return [Mutation(key, None) for key in keys]
 
 
 def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:

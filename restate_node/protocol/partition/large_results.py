@@ -47,7 +47,7 @@ def split(key: bytes, row: bytes) -> tuple[bytes, bytes | None]:
 
 def is_split(key: bytes, row: bytes) -> bool:
     """Whether the result is missing in a row as it is stored."""
-    return row.startswith(_MARK) and key.startswith(INVOCATION)
+    return row[:1] == _MARK and key.startswith(INVOCATION)
 
 
 def without_result(key: bytes, row: bytes) -> bytes:

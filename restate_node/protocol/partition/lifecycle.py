@@ -6,6 +6,8 @@ step takes the present record, writes the new one, and returns it.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.awaiting import Arrival, Known, wakes
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import (
@@ -76,7 +78,7 @@ def update(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, **changes: object
 ) -> InvocationRecord:
     """Write the record with changes, as modified now."""
-    changed = record.with_(modified_at_ms=machine.now_ms, **changes)
+    changed = replace(record, modified_at_ms=machine.now_ms, **changes)
     machine.put(write_invocation(invocation, changed))
     return changed
 
@@ -242,9 +244,8 @@ def complete(
     """End the invocation: release its key, answer waiting callers, and retain the outcome."""
     if record.stage is Stage.INVOKED:
         machine.put(write_running(invocation, False))
-    owner = owner_of(invocation, record)
     if record.target.kind.is_exclusive:
-        _pass_on(machine, invocation, record, owner)
+        _pass_on(machine, invocation, record, owner_of(invocation, record))
     tell(machine, record.caller, outcome)
     for waiter in record.waiters:
         kind = MessageType.ATTACH_INVOCATION_COMPLETION
@@ -283,7 +284,7 @@ def _keep(
     if not kept_ms and record.origin is Origin.INGRESS:
         kept_ms = ANSWER_KEPT_MS
     if retention.journal_ms <= 0:
-        machine.put(*without_journal(machine.rows, invocation))
+        machine.put(*without_journal(machine.rows, invocation, record))
         ended = update(machine, invocation, ended, entries=0, commands=0)
     elif retention.journal_ms < kept_ms:
         at_ms = machine.now_ms + retention.journal_ms
@@ -348,7 +349,9 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
     done at its end: then a newer run may own them.
     """
-    machine.put(write_invocation(invocation, None), *without_journal(machine.rows, invocation))
+    machine.put(
+        write_invocation(invocation, None), *without_journal(machine.rows, invocation, record)
+    )
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_forgotten:
         _clear_workflow(machine, invocation, record)

@@ -12,7 +12,6 @@ same.
 
 from __future__ import annotations
 
-from collections import deque
 from typing import Protocol
 
 from restate_node.protocol.partition import tables
@@ -94,7 +93,7 @@ class Machine:
         self.rows = rows
         self.now_ms = now_ms
         self.effects: list[Effect] = []
-        self.messages: deque[tuple[int, Command]] = deque()
+        self.messages: list[tuple[int, Command]] = []
         self.large_values = tables.read_large_values(rows, partition.id)
         """Most partitions have none, and need not count holders."""
         self.scheduler: Scheduler | None = None

@@ -10,8 +10,9 @@ import hashlib
 import struct
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import PatchRejected, StatePatched

@@ -14,7 +14,6 @@ patch.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -47,8 +46,7 @@ class StatePatch(msgspec.Struct, frozen=True, array_like=True):
     queued_at_ms: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Waiting:
+class Waiting(msgspec.Struct, frozen=True, gc=False):
     """A position in an inbox. Without an invocation, it belongs to a state patch."""
 
     owner: StateOwner

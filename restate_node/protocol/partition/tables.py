@@ -51,11 +51,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol
+from functools import lru_cache
+from typing import Final, Protocol
 
 import msgspec
 
-from restate_node.protocol.dedup import Number, Producer, Self
+from restate_node.protocol.dedup import SELF, Number, Producer, Self
 from restate_node.types.data_format import Format
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
@@ -85,6 +86,8 @@ _FORMAT: Final = 9
 _LARGE_VALUES: Final = 20
 _SELF, _PARTITION, _INGRESS = b"\x00", b"\x01", b"\x02"
 
+_KEYS_MAX: Final = 4096
+"""Each record needs the same few keys of its partition, so they are cached."""
 _U64: Final = struct.Struct(">Q")
 _U64_PAIR: Final = struct.Struct(">QQ")
 _IN_SCOPE: Final = b"\xff"
@@ -107,7 +110,7 @@ class TableReader(Protocol):
         ...
 
 
-class Mutation(NamedTuple):
+class Mutation(msgspec.Struct, frozen=True, gc=False):
     """Write one row, or delete it when the value is None. Made for each row of each record."""
 
     key: bytes
@@ -136,7 +139,7 @@ def read_highest(tables: TableReader, partition: PartitionId, producer: Producer
     if raw is None:
         return None
     try:
-        if isinstance(producer, Self):
+        if producer is SELF:
             epoch, sequence = _U64_PAIR.unpack(raw)
             return epoch, sequence
         return 0, _U64.unpack(raw)[0]
@@ -147,11 +150,12 @@ def read_highest(tables: TableReader, partition: PartitionId, producer: Producer
 def write_highest(partition: PartitionId, producer: Producer, number: Number) -> Mutation:
     """Remember the number of a record that is being applied."""
     key = _dedup_key(partition, producer)
-    if isinstance(producer, Self):
+    if producer is SELF:
         return Mutation(key, _U64_PAIR.pack(*number))
     return Mutation(key, _U64.pack(number[1]))
 
 
+@lru_cache(maxsize=_KEYS_MAX)
 def _dedup_key(partition: PartitionId, producer: Producer) -> bytes:
     prefix = DEDUP + _U64.pack(partition)
     match producer:
@@ -273,6 +277,7 @@ def _read_number(tables: TableReader, partition: PartitionId, variable: int) -> 
         raise CorruptTable(f"partition {partition}: malformed number") from None
 
 
+@lru_cache(maxsize=_KEYS_MAX)
 def _machine_key(partition: PartitionId, variable: int) -> bytes:
     return MACHINE + _U64_PAIR.pack(partition, variable)
 
@@ -280,8 +285,7 @@ def _machine_key(partition: PartitionId, variable: int) -> bytes:
 # ---------------------------------------------------------------- st
 
 
-@dataclass(frozen=True, slots=True)
-class StateOwner:
+class StateOwner(msgspec.Struct, frozen=True, gc=False):
     """An object of a service, as its state is addressed."""
 
     partition_key: int
@@ -290,8 +294,7 @@ class StateOwner:
     scope: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class StateEntry:
+class StateEntry(msgspec.Struct, frozen=True, gc=False):
     """One entry of user state."""
 
     owner: StateOwner

@@ -7,9 +7,10 @@ proposal removes the row, and ignores a second proposal, because the row is gone
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
+
+import msgspec
 
 from restate_node.protocol.partition.tables import (
     CorruptTable,
@@ -47,8 +48,7 @@ class TimerKind(IntEnum):
     """An invocation in a scope has backed off for long enough."""
 
 
-@dataclass(frozen=True, slots=True)
-class Timer:
+class Timer(msgspec.Struct, frozen=True, gc=False):
     """An action and its time. `life` (see `wal.Respond`) is the value of the row."""
 
     at_ms: int
@@ -60,7 +60,9 @@ class Timer:
     @property
     def key(self) -> bytes:
         """Its row's key without the kind of table."""
-        at_ms = min(max(self.at_ms, 0), _TIME_MAX)
+        at_ms = self.at_ms
+        if not 0 <= at_ms <= _TIME_MAX:
+            at_ms = 0 if at_ms < 0 else _TIME_MAX
         return _HEAD.pack(at_ms, self.kind) + self.invocation + _NUMBER.pack(self.number)
 
 

@@ -83,21 +83,17 @@ class LeaderDuty:
     def applied(self, effects: list[Effect]) -> None:
         """React to the effects of applied records."""
         for effect in effects:
-            match effect:
-                case LeaderAnnounced(node, epoch):
-                    self._announced(PartitionLeader(node, epoch))
-                case PatchRejected(service, key, expected, found):
-                    if self.leadership.is_leader:
-                        logger.info(
-                            "state patch rejected: other version",
-                            partition=self._partition.id,
-                            service=service,
-                            key=key,
-                            expected=expected,
-                            found=found,
-                        )
-                case _:
-                    pass
+            if type(effect) is LeaderAnnounced:
+                self._announced(PartitionLeader(effect.node, effect.epoch))
+            elif type(effect) is PatchRejected and self.leadership.is_leader:
+                logger.info(
+                    "state patch rejected: other version",
+                    partition=self._partition.id,
+                    service=effect.service,
+                    key=effect.key,
+                    expected=effect.expected,
+                    found=effect.found,
+                )
         if self._work is not None:
             self._work.applied(effects)
 

@@ -168,40 +168,45 @@ class LeaderWork:
     def applied(self, effects: list[Effect]) -> None:
         """React to the effects of applied records."""
         for effect in effects:
-            match effect:
-                case Stored():
-                    self.invoker.stored(effect)
-                case RunInvocation():
-                    self.invoker.run(effect)
-                case Ended():
-                    self._submissions.ended(effect, self._large(effect.outcome))
-                    self._observer.ended(effect)
-                case Accepted():
-                    self._submissions.accepted(effect, self._loop.time())
-                case ArgumentMissing(invocation, seed):
-                    self._submissions.failed(invocation, seed, _ARGUMENT_MISSING)
-                case TimerSet(at_ms):
-                    self._timers.set(at_ms)
-                case MessageSent():
-                    self._outbox.sent()
-                    self._observer.message_sent()
-                case StopRun(invocation):
-                    self.invoker.stop(invocation)
-                case RunAgainNow(invocation, run):
-                    self.invoker.go_on(invocation, run)
-                case RulesApplied(version):
-                    self.rules.applied.set(version)
-                case BacklogGrew():
-                    self._backlogs.grew.set()
-                case BacklogDrained():
-                    self._backlogs.drained.set()
-                case Operated():
-                    self._submissions.operated(effect)
-                case ScheduleChanged():
-                    self.schedules.changed(effect)
-                case _:
-                    pass
+            # Each call has these effects, and a class pattern is much slower.
+            if type(effect) is Accepted:
+                self._submissions.accepted(effect, self._loop.time())
+            elif type(effect) is RunInvocation:
+                self.invoker.run(effect)
+            elif type(effect) is Stored:
+                self.invoker.stored(effect)
+            elif type(effect) is TimerSet:
+                self._timers.set(effect.at_ms)
+            elif type(effect) is Ended:
+                self._submissions.ended(effect, self._large(effect.outcome))
+                self._observer.ended(effect)
+            else:
+                self._react(effect)
         self._timers.applied()
+
+    def _react(self, effect: Effect) -> None:
+        match effect:
+            case MessageSent():
+                self._outbox.sent()
+                self._observer.message_sent()
+            case StopRun(invocation):
+                self.invoker.stop(invocation)
+            case RunAgainNow(invocation, run):
+                self.invoker.go_on(invocation, run)
+            case RulesApplied(version):
+                self.rules.applied.set(version)
+            case BacklogGrew():
+                self._backlogs.grew.set()
+            case BacklogDrained():
+                self._backlogs.drained.set()
+            case Operated():
+                self._submissions.operated(effect)
+            case ScheduleChanged():
+                self.schedules.changed(effect)
+            case ArgumentMissing(invocation, seed):
+                self._submissions.failed(invocation, seed, _ARGUMENT_MISSING)
+            case _:
+                pass
 
     # ------------------------------------------------------------ reports of attempts
 

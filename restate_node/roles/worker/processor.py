@@ -108,7 +108,7 @@ class ProcessorLife:
 
     def _applied(self, effects: list[Effect]) -> None:
         for effect in effects:
-            if isinstance(effect, DurabilityAdvanced):
+            if type(effect) is DurabilityAdvanced:
                 self.trims.note(effect.point, effect.unix_ms)
         self.duty.applied(effects)
 
@@ -241,8 +241,9 @@ class PartitionProcessor:
                 durable_lsn=store.durable,
                 reason=str(error) or "it takes too long",
             )
-        with suppress(StoreError):  # It would replace a cancellation. The log has the records.
-            await store.close()
+        finally:
+            with suppress(StoreError):  # It would replace a cancellation. The log has the records.
+                await store.close()
 
     def _pause_after(self, cause: BaseException) -> float:
         if isinstance(cause, TrimGapEncountered):

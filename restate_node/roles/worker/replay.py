@@ -1,7 +1,7 @@
 """Applies the log of a partition to its store: first what the store lacks, then each new record.
 
     reader ─▶ run of records ─▶ slices ─▶ Transaction ─▶ store ─▶ effects
-                                  └─ the loop gets a turn after each
+                                  └─ the loop gets a turn between them
 
     find_target    where the log ended when this began: behind it the replica is catching up
     keep_flushed   makes the store durable, by time and by bytes
@@ -14,19 +14,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, assert_never
+from typing import Final
 
 import structlog
 
 from restate_node.bifrost.errors import LogUnavailable, UnknownLog
 from restate_node.bifrost.reader import Delivery
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
+from restate_node.protocol.log.read_cursor import RecordRun
 from restate_node.protocol.partition.apply import apply, raise_format
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.errors import StoreAheadOfLog, TrimGapEncountered, UnreadableRecord
-from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.partition_store import BUSY_PAUSE_S, PartitionStore
 from restate_node.runtime.ports import StoreBusy
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics, records
@@ -34,7 +34,7 @@ from restate_node.types.data_format import NewerFormat
 from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import Partition
 from restate_node.types.processor_messages import ReplayStatus
-from restate_node.types.wal import Unreadable
+from restate_node.types.wal import Envelope, Unreadable
 from restate_node.wire import journal_codec
 from restate_node.wire.wal import decode_record, format_of_record
 
@@ -42,13 +42,10 @@ logger = structlog.get_logger(__name__)
 
 READ_BYTES_MAX: Final = 1024 * 1024
 SLICE_S_MAX: Final = 0.005
-"""No record is added to a slice that has taken this long; to write it takes as long again."""
+"""The loop gets a turn when records have taken this long; to write them takes as long again."""
 FLUSH_INTERVAL_S: Final = 15.0
 FLUSH_BYTES: Final = 16 * 1024 * 1024
-BUSY_PAUSE_S: Final = 0.05
 FIND_TAIL_PAUSE_S: Final = 0.5
-
-Slice = list[memoryview]
 
 
 class Replay:
@@ -71,6 +68,8 @@ class Replay:
         self._began_at = store.applied
         self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
         self._flush_early = asyncio.Event()
+        self._time_left_s = SLICE_S_MAX
+        """It lasts over several runs, because the reader need not wait between them."""
         self.target_tail: Watch[Lsn | None] = Watch(None)
         """The tail of the log soon after the start; None until it was found."""
         self.applied_at_ms: int | None = None
@@ -100,75 +99,72 @@ class Replay:
     async def _apply(self, deliveries: Sequence[Delivery]) -> None:
         """Only this call refers to the records, so large ones are freed before the next read."""
         for delivery in deliveries:
-            match delivery:
-                case Gap(_, last):
-                    raise TrimGapEncountered(last)
-                case RecordRun():
-                    await self._apply_run(delivery)
-                case _:
-                    assert_never(delivery)
+            if not isinstance(delivery, RecordRun):
+                raise TrimGapEncountered(delivery.last)
+            await self._apply_run(delivery)
 
     async def _apply_run(self, run: RecordRun) -> None:
+        """Cancellation while the store is busy drops a transaction: the log has its records."""
         expected = self._store.applied + 1
         assert run.first == expected, f"the log delivered LSN {run.first} instead of {expected}"
-        for part in self._slices(run):
-            applied = 0
-            while applied < len(part):
-                transaction = self._store.begin()
-                count, effects = self._apply_some(part[applied:], transaction)
-                await self._commit(transaction)
-                self._on_effects(effects)  # even if empty: the leader waits for its fired timers
+        rest = enumerate(records.iterate(run.batch.body), run.first)
+        left = run.batch.count
+        while left > 0:
+            transaction = self._store.begin()
+            count, effects = self._apply_slice(rest, transaction)
+            while not self._commit(transaction):  # noqa: ASYNC110, a store has no event for it
+                await asyncio.sleep(BUSY_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+            self._on_effects(effects)  # even if empty: the leader waits for its fired timers
+            left -= count
+            if self._time_left_s <= 0:
+                self._time_left_s = SLICE_S_MAX
                 await asyncio.sleep(0)
-                applied += count
 
-    def _slices(self, run: RecordRun) -> Iterator[Slice]:
-        options = self._context.options
-        part: Slice = []
-        size = 0
-        for record in records.iterate(run.batch.body):
-            part.append(record)
-            size += len(record)
-            full = len(part) >= options.command_batch_records_max
-            if full or size >= options.command_batch_bytes_max:
-                yield part
-                part, size = [], 0
-        if part:
-            yield part
-
-    def _apply_some(self, part: Slice, transaction: Transaction) -> tuple[int, list[Effect]]:
-        """Apply records while there is time, at least one. Returns their count and effects."""
+    def _apply_slice(
+        self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction
+    ) -> tuple[int, list[Effect]]:
+        """Apply records up to a limit, at least one. Returns their count and effects."""
         effects: list[Effect] = []
-        clock, first = self._context.clock, self._store.applied + 1
-        now_s, summaries = clock.monotonic(), self._context.services.meters.summaries
-        due_s, leader = now_s + SLICE_S_MAX, int(self._is_leader())
-        for lsn, record in enumerate(part, first):
-            if now_s > due_s:
-                return lsn - first, effects
+        context, partition, leader = self._context, self._partition, int(self._is_leader())
+        clock, options, summaries = (
+            context.clock,
+            context.options,
+            context.services.meters.summaries,
+        )
+        count, size_bytes, now_s = 0, 0, clock.monotonic()
+        for lsn, record in rest:
             envelope = decode_record(record)
-            if isinstance(envelope, Unreadable):
+            if not isinstance(envelope, Envelope):
                 raise self._unreadable(Lsn(lsn), envelope)
-            raise_format(self._partition.id, format_of_record(record), transaction)
-            effects += apply(self._partition, journal_codec, Lsn(lsn), envelope, transaction)
+            raise_format(partition.id, format_of_record(record), transaction)
+            effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
             began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
             summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
-        return len(part), effects
+            self._time_left_s -= now_s - began_s
+            count += 1
+            size_bytes += len(record)
+            is_full = count >= options.command_batch_records_max
+            if is_full or size_bytes >= options.command_batch_bytes_max:
+                self._time_left_s = 0.0
+            if self._time_left_s <= 0:
+                break
+        return count, effects
 
     def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:
         if found.is_newer:
             return NewerFormat(f"partition {self._partition.id}, LSN {lsn}: {found.reason}")
         return UnreadableRecord(lsn, found.reason)
 
-    async def _commit(self, transaction: Transaction) -> None:
-        """Cancellation while the store is busy drops the transaction: the log has its records."""
-        while True:
-            try:
-                self._store.commit(transaction)
-                break
-            except StoreBusy:
-                await asyncio.sleep(BUSY_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+    def _commit(self, transaction: Transaction) -> bool:
+        """False if the store is busy."""
+        try:
+            self._store.commit(transaction)
+        except StoreBusy:
+            return False
         self.applied_at_ms = self._context.clock.unix_ms()
         if self._store.unflushed_bytes >= FLUSH_BYTES:
             self._flush_early.set()
+        return True
 
     # ------------------------------------------------------------ beside
 

@@ -12,8 +12,9 @@ clients that have left do not stay here.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from restate_node.fabric.router import Reply
 from restate_node.protocol.partition.effects import Accepted, Ended, Operated
@@ -32,8 +33,7 @@ ROUND_S: Final = 20.0
 SWEEP_S: Final = 2.0
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Submission:
+class _Submission(msgspec.Struct, frozen=True):
     """A call on its way to the log."""
 
     reply: Reply
@@ -41,8 +41,7 @@ class _Submission:
     joins: bool
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Waiting:
+class _Waiting(msgspec.Struct, frozen=True):
     """A caller that waits for the end of an invocation. `is_new` is None if it attached to it."""
 
     reply: Reply
@@ -85,7 +84,7 @@ class Submissions:
 
     def failed(self, invocation: RawInvocationId, seed: int, failure: RpcFailure) -> None:
         """The call could not be written."""
-        for submission in self._submitted.pop((invocation, seed), []):
+        for submission in self._submitted.pop((invocation, seed), ()):
             submission.reply(failure)
 
     def wait(
@@ -103,7 +102,7 @@ class Submissions:
 
     def accepted(self, effect: Accepted, now: float) -> None:
         """The call is in the log."""
-        submissions = self._submitted.pop((effect.invocation, effect.random_seed), [])
+        submissions = self._submitted.pop((effect.invocation, effect.random_seed), ())
         for submission in submissions:
             if submission.wait and (effect.is_new or submission.joins):
                 self.wait(effect.invocation, submission.reply, effect.is_new, now)
@@ -112,7 +111,7 @@ class Submissions:
 
     def ended(self, effect: Ended, large: LargeValue | None) -> None:
         """The invocation has an outcome, which may refer to a large value."""
-        for waiting in self._waiting.pop(effect.invocation, []):
+        for waiting in self._waiting.pop(effect.invocation, ()):
             waiting.answer(effect, large)
 
     def operated(self, effect: Operated) -> None:

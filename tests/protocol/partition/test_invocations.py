@@ -71,7 +71,7 @@ def test_a_call_runs_and_ends() -> None:
 
     book.finish(call, b"hi")
 
-    ended = Ended(call, sdk.service(), Success(b"hi"), book.now_ms + DAY_MS)
+    ended = Ended(call, sdk.service(), Success(b"hi"), book.now_ms + DAY_MS, book.record(call))
     assert book.of(Ended) == [ended]
     assert book.stage(call) is Stage.COMPLETED
     assert list(running(book.rows)) == []

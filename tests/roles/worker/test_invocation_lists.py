@@ -123,11 +123,11 @@ async def write_as_before(disk: Disk, rng: Random) -> None:
     rows = disk.open_store(store_path(P), options)
     batch = rows.batch()
     for _ in range(rng.randrange(1, 5)):
-        for key, value in rows_of(raw_id(rng.randrange(30), 1), some_record(rng)):
-            if value is None:
-                batch.delete(FAMILY, key)
+        for row in rows_of(raw_id(rng.randrange(30), 1), some_record(rng)):
+            if row.value is None:
+                batch.delete(FAMILY, row.key)
             else:
-                batch.put(FAMILY, key, value)
+                batch.put(FAMILY, row.key, row.value)
     applied = write_applied(P, Lsn(1000))
     batch.put(FAMILY, applied.key, applied.value or b"")
     rows.write(batch)

@@ -106,6 +106,7 @@ def test_a_snapshot_has_the_pieces_and_their_timers(
         prefix = value_table.PIECE + abandoned
         assert any(stored.rows(prefix, successor(prefix), 1, reverse=False))
         await asyncio.sleep(value_table.KEPT_MS / 1000 + 1)  # virtual time
+        await two.manager.stores()[P0].flush()
         assert not any(stored.rows(prefix, successor(prefix), 1, reverse=False))
 
     run(main, seed)

@@ -66,13 +66,15 @@ def test_the_state_is_the_same_wherever_results_lie(written: Format) -> None:
         for number, record in enumerate(records):
             assert read_invocation(store, raw_id(number, number)) == record
         whole = [write_invocation(raw_id(n, n), record) for n, record in enumerate(records)]
-        assert list(rows_of(store, INVOCATION)) == whole
+        assert list(rows_of(store, INVOCATION)) == [(row.key, row.value) for row in whole]
+        await store.flush()
         is_beside = written >= Format.SECOND
         assert stored(store, RESULT) == ([LARGE] if is_beside else [])
         assert (len(stored(store, INVOCATION)[0]) < INLINE_BYTES_MAX) == is_beside
         listed = read_invocation(store.summaries, raw_id(0, 0))
         assert listed == (ended(Success(b"")) if is_beside else records[0])
         write(store, None, None, None)
+        await store.flush()
         assert stored(store, RESULT) == stored(store, INVOCATION) == []
 
     simulate(1, main)

@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
+from random import Random
 
 import pytest
 
-from restate_node.protocol.partition.invocation_table import INVOCATION
 from restate_node.protocol.partition.tables import (
     MACHINE,
     CorruptTable,
     Mutation,
     write_applied,
 )
+from restate_node.roles.worker.buffered_rows import (
+    RECENT_ROW_BYTES_MAX,
+    RECENT_ROWS_MAX,
+    UNWRITTEN_BYTES_MAX,
+    BufferedRows,
+)
 from restate_node.roles.worker.partition_store import (
+    STORE_OPTIONS,
     PartitionStore,
     store_path,
 )
-from restate_node.roles.worker.recent_rows import ABSENT, ROW_BYTES_MAX, ROWS_MAX, RecentRows
 from restate_node.runtime.ports import StoreBusy, StoreError
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
@@ -65,13 +72,67 @@ def run(main: Callable[[Host], Awaitable[None]]) -> None:
 
 def test_rows_of_the_state_machine_stay_in_memory() -> None:
     """Goal: they lie in the store beside journals, so a read may have to load a large entry.
-    Method: write more other rows than are kept.
+    Method: write more other rows than are kept, and read after the database is closed.
     """
-    recent = RecentRows([(MACHINE + b"a", b"1"), (MACHINE + b"b", b"2")])
-    recent.note(Mutation(INVOCATION + b"%d" % number, b"") for number in range(ROWS_MAX + 1))
-    recent.note([Mutation(MACHINE + b"b", None)])
-    assert recent.get(MACHINE + b"a") == b"1"
-    assert recent.get(MACHINE + b"b") == ABSENT
+
+    async def main(host: Host) -> None:
+        store = await host.open()
+        write(store, 1, fsa="1", fsb="2")
+        await store.flush()
+        store = await host.crash()
+        write(store, 2, fsb=None, **{f"st{number}": "" for number in range(RECENT_ROWS_MAX + 1)})
+        await store.close()
+        assert (store.get(MACHINE + b"a"), store.get(MACHINE + b"b")) == (b"1", None)
+        with pytest.raises(StoreError):
+            store.get(b"st0")
+
+    run(main)
+
+
+def test_unwritten_rows_are_read_like_written_ones() -> None:
+    """Goal: no reader can tell where a row is. Method: random changes, writes and reads, compared
+    with a dictionary. Only a limit on bytes may shorten a page.
+    """
+
+    async def main(host: Host) -> None:
+        rows = BufferedRows(SimDisk(host.medium, host.process).open_store("rows", STORE_OPTIONS))
+        rng, keys, model = Random(1), [b"%02d" % n for n in range(16)], dict[bytes, bytes | None]()
+        for step in range(3000):
+            change = {rng.choice(keys): rng.choice([None, None, b"", b"%d" % step])}
+            rows.change(change)
+            model |= change
+            start, end = sorted(rng.sample(keys, 2))
+            if rng.random() < 0.1:
+                rows.write()
+            elif rng.random() < 0.01:
+                rows.delete_range(start, end)
+                model |= {key: None for key in keys if start <= key < end}
+            assert rows.get(start) == model.get(start)
+            count, reverse = rng.randint(1, 6), rng.random() < 0.5
+            ordered = sorted(model.items(), reverse=reverse)
+            page = [(key, row) for key, row in ordered if start <= key < end and row is not None]
+            assert rows.scan(start, end, rows_max=count, reverse=reverse) == page[:count]
+            short = rows.scan(start, end, rows_max=count, reverse=reverse, bytes_max=8)
+            assert short == page[: max(1, len(short))]
+
+    run(main)
+
+
+def test_a_flush_waits_for_a_busy_database() -> None:
+    """Goal: unwritten rows become durable, too. Method: refuse writes for a second, then crash."""
+
+    async def main(host: Host) -> None:
+        store = await host.open()
+        write(store, 1, a="1")
+        host.medium.faults = DiskFaults(busy_probability=1.0)
+        flushing = asyncio.ensure_future(store.flush())
+        await asyncio.wait([flushing], timeout=1)
+        assert store.durable == 0
+        host.medium.faults = DiskFaults()
+        await flushing
+        assert (await host.crash()).get(b"a") == b"1"
+
+    run(main)
 
 
 def test_a_crash_goes_back_to_the_last_flush() -> None:
@@ -106,19 +167,22 @@ def test_the_applied_lsn_only_rises() -> None:
 
 
 def test_a_refused_write_may_be_repeated() -> None:
-    """Goal: StoreBusy changes nothing. Method: refuse once, then commit the same transaction."""
+    """Goal: StoreBusy changes nothing. Method: fill the buffer of a busy store, so that it
+    refuses the next transaction; then commit that again.
+    """
 
     async def main(host: Host) -> None:
         store = await host.open()
-        transaction = store.begin()
-        transaction.put([write_applied(P, Lsn(1)), Mutation(b"a", b"1")])
         host.medium.faults = DiskFaults(busy_probability=1.0)
+        write(store, 1, large="x" * UNWRITTEN_BYTES_MAX)
+        transaction = store.begin()
+        transaction.put([write_applied(P, Lsn(2)), Mutation(b"a", b"1")])
         with pytest.raises(StoreBusy):
             store.commit(transaction)
-        assert store.applied == 0 and store.get(b"a") is None
+        assert store.applied == 1 and store.get(b"a") is None
         host.medium.faults = DiskFaults()
         store.commit(transaction)
-        assert store.applied == 1 and store.get(b"a") == b"1"
+        assert store.applied == 2 and store.get(b"a") == b"1"
 
     run(main)
 
@@ -176,10 +240,10 @@ def test_what_was_written_last_is_read_as_it_is() -> None:
 
     async def main(host: Host) -> None:
         store = await host.open()
-        names = [f"de{number:04}" for number in range(ROWS_MAX + 20)]
+        names = [f"de{number:04}" for number in range(RECENT_ROWS_MAX + 20)]
         write(store, 1, **dict.fromkeys(names, "old"))
         changed = {names[0]: "new", names[-1]: "new", names[-2]: None}
-        write(store, 2, **changed, **{names[-3]: "x" * (ROW_BYTES_MAX + 1)})
+        write(store, 2, **changed, **{names[-3]: "x" * (RECENT_ROW_BYTES_MAX + 1)})
         rows = dict(store.scan(b"de", b"df", rows_max=10_000))
         assert len(rows) == len(names) - 1
         for name in names:

@@ -10,6 +10,7 @@ from worker_world import P0, Worker, World, run
 
 from restate_node.protocol.partition import tables
 from restate_node.roles.worker.partition_store import PartitionStore, store_path
+from restate_node.roles.worker.replay import FLUSH_INTERVAL_S
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.medium import DiskFaults
 from restate_node.types.data_format import Format, NewerFormat
@@ -224,6 +225,28 @@ def test_a_processor_stops_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> No
     run(main)
 
 
+def test_a_cancelled_final_flush_still_closes_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the next processor can open the files. Method: cancel again while the flush hangs."""
+    flushing = asyncio.Event()
+
+    async def hanging_flush(_: PartitionStore) -> None:
+        flushing.set()
+        await asyncio.Event().wait()
+
+    async def main(world: World) -> None:
+        (one,) = await world.add_workers(1)
+        await world.elect(one)
+        monkeypatch.setattr(PartitionStore, "flush", hanging_flush)
+        (task,) = (t for t in asyncio.all_tasks() if t.get_name() == "processor of partition 0")
+        task.cancel()
+        await flushing.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        assert one.medium.stores[store_path(P0)].owner is None
+
+    run(main)
+
+
 def test_a_store_ahead_of_the_log_is_parked() -> None:
     """Goal: a log that lost its end is noticed, nothing is applied twice. Method: take records away
     while the node is down; when they come back, it goes on."""
@@ -260,7 +283,7 @@ def test_a_failing_disk_is_survived() -> None:
         one.medium.faults = DiskFaults(write_error_probability=0.5, busy_probability=0.3)
         for number in range(10):
             world.log.append(pack([record(f"k{number}", number)]))
-            await asyncio.sleep(1)
+            await asyncio.sleep(FLUSH_INTERVAL_S)
         one.medium.faults = DiskFaults()
         await world.caught_up(one)
         assert one.hash() == world.expected_hash()

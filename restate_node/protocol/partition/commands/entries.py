@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TypeAlias, assert_never
 
+from msgspec.structs import replace
+
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands.calls import attach, call, send_signal
 from restate_node.protocol.partition.commands.promises import (
@@ -39,8 +41,8 @@ def perform(
     match meaning:
         case does.Nothing():
             return record, []
-        case does.Output(outcome):
-            return record.with_(outcome=outcome), []
+        case does.Output():
+            return replace(record, outcome=meaning.outcome), []
         case does.SetState() | does.ClearState() | does.ClearAllState():
             _write_state(machine, invocation, record, meaning)
             return record, []

@@ -49,8 +49,7 @@ def begin(
     machine: Machine, call: Invocation, journal: list[JournalRow], pinned: Pinned | None = None
 ) -> None:
     """Create an invocation with the beginning of its journal: only the input, or more."""
-    _write_journal(machine, call, journal)
-    machine.put(*write_scoped_key(call.id, call.target, exists=True))
+    commands, outcome = _write_journal(machine, call, journal)
     record = InvocationRecord(
         Stage.SCHEDULED,
         call.target,
@@ -63,42 +62,46 @@ def begin(
         idempotency_key=call.idempotency_key,
         restarted_from=call.restarted_from,
         start_at_ms=call.start_at_ms,
+        scheduled_at_ms=None if call.start_at_ms is None else machine.now_ms,
         entries=len(journal),
-        commands=sum(is_command(row.entry.kind) for row in journal),
+        commands=commands,
         pinned=pinned,
-        outcome=_outcome(machine, journal),
+        outcome=outcome,
         limit_key=call.limit_key,
         trace=call.trace,
     )
     machine.effects.append(Accepted(call.id, call.random_seed, True, call.start_at_ms))
+    if scoped_key := write_scoped_key(call.id, call.target, exists=True):
+        machine.put(*scoped_key)
     if call.target.scope:
         machine.flow.add(call.id, queue_of(call.id, call.target, call.limit_key))
     if call.start_at_ms is None:
         enqueue(machine, call.id, record)
         return
     # Also if it is due already: a replica must not depend on any clock.
-    machine.put(write_invocation(call.id, record.with_(scheduled_at_ms=machine.now_ms)))
+    machine.put(write_invocation(call.id, record))
     machine.set_timer(Timer(call.start_at_ms, TimerKind.START, call.id))
     if call.target.scope:
         machine.flow.move(call.id, Phase.DELAYED, call.start_at_ms)
 
 
-def _write_journal(machine: Machine, call: Invocation, journal: list[JournalRow]) -> None:
+def _write_journal(
+    machine: Machine, call: Invocation, journal: list[JournalRow]
+) -> tuple[int, Outcome | None]:
+    """Returns the number of commands, and the outcome if the journal already has one."""
+    commands, outcome = 0, None
     for index, row in enumerate(journal):
-        machine.put(write_entry(call.id, index, row.entry, row.at_ms))
-        if is_notification(row.entry.kind):
-            identity = machine.codec.notification_id(row.entry)
-            machine.put(write_notification(call.id, identity, index))
-
-
-def _outcome(machine: Machine, journal: list[JournalRow]) -> Outcome | None:
-    """The outcome, if the journal already has one."""
-    for row in journal:
-        if row.entry.kind == MessageType.OUTPUT_COMMAND:
-            means = machine.codec.meaning(row.entry)
+        entry = row.entry
+        machine.put(write_entry(call.id, index, entry, row.at_ms))
+        if is_command(entry.kind):
+            commands += 1
+        elif is_notification(entry.kind):
+            machine.put(write_notification(call.id, machine.codec.notification_id(entry), index))
+        if outcome is None and entry.kind == MessageType.OUTPUT_COMMAND:
+            means = machine.codec.meaning(entry)
             assert isinstance(means, Output), "an output means an outcome"
-            return means.outcome
-    return None
+            outcome = means.outcome
+    return commands, outcome
 
 
 def _join(machine: Machine, call: Invocation, record: InvocationRecord) -> None:

@@ -139,7 +139,7 @@ def _forget(machine: Machine, timer: Timer) -> None:
         return
     if timer.kind is TimerKind.FORGET_JOURNAL:
         if record.completed_at_ms + record.retention.journal_ms <= timer.at_ms:
-            machine.put(*without_journal(machine.rows, timer.invocation))
+            machine.put(*without_journal(machine.rows, timer.invocation, record))
             update(machine, timer.invocation, record, entries=0, commands=0)
     elif record.completed_at_ms + record.retention.outcome_ms <= timer.at_ms:
         forget(machine, timer.invocation, record)

@@ -158,7 +158,7 @@ def _purge(machine: Machine, command: Operate, record: InvocationRecord) -> Cont
     if command.control is Control.PURGE:
         forget(machine, command.invocation, record)
     else:
-        machine.put(*without_journal(machine.rows, command.invocation))
+        machine.put(*without_journal(machine.rows, command.invocation, record))
         update(machine, command.invocation, record, entries=0, commands=0)
     return ControlStatus.DONE
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import assert_never
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.awaiting import is_runnable
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.effects import Stored
@@ -52,8 +54,9 @@ def progress(machine: Machine, command: AttemptProgress) -> None:
     if record is None or record.stage is not Stage.INVOKED or record.run != command.run:
         return
     if command.pinned is not None:
-        record = record.with_(pinned=command.pinned)
-    record = _keep_events(machine, record, command)
+        record = replace(record, pinned=command.pinned)
+    if command.events:
+        record = _keep_events(machine, record, command)
     notifications: list[Entry] = []
     for proposed in command.entries:
         record = _add(machine, invocation, record, proposed, notifications)
@@ -78,7 +81,7 @@ def _add(
         return _add_completion(machine, invocation, record, entry, notifications)
     index = record.entries
     machine.put(write_entry(invocation, index, entry, machine.now_ms))
-    record = record.with_(entries=index + 1, commands=record.commands + 1)
+    record = replace(record, entries=index + 1, commands=record.commands + 1)
     record, completions = perform(machine, invocation, record, entry, proposed.callee)
     for completion in completions:
         record = _add_completion(machine, invocation, record, completion, notifications)
@@ -104,7 +107,7 @@ def _keep_events(
     for event in command.events:
         row = EventRecord(record.entries - 1, machine.now_ms, event.kind, event.content)
         machine.put(write_event(command.invocation, record.events, row))
-        record = record.with_(events=record.events + 1)
+        record = replace(record, events=record.events + 1)
     return record
 
 
@@ -126,7 +129,7 @@ def _end(
                 run(machine, invocation, record)
                 return
             record = stop(machine, invocation, record, Stage.SUSPENDED)
-            record = record.with_(awaiting=awaiting, told=told)
+            record = replace(record, awaiting=awaiting, told=told)
             machine.put(write_invocation(invocation, record))
         case _:
             assert_never(end)

@@ -1,0 +1,61 @@
+"""Changes that lie over stored rows.
+
+    stored  a=1  b=2  c=3
+    over         b=∅       d=4
+    scan    a=1       c=3  d=4
+
+A `Transaction` has such changes, and so has a store that collects several transactions for a write.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from itertools import islice
+from typing import Protocol
+
+
+class Scan(Protocol):
+    """Reads stored rows of `[start, end)`, at least one if there is any."""
+
+    def __call__(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]: ...
+
+
+class Overlay:
+    """The owner adds to `changes` and to `size_bytes`. It MUST NOT remove a key."""
+
+    __slots__ = ("_ordered", "changes", "size_bytes")
+
+    def __init__(self) -> None:
+        self.changes: dict[bytes, bytes | None] = {}
+        """None deletes a row."""
+        self.size_bytes: int = 0
+        """Includes rows that were overwritten later."""
+        self._ordered: list[bytes] = []
+        """The keys as of the last scan. Most overlays are never scanned."""
+
+    def scan_over(
+        self, scan: Scan, start: bytes, end: bytes, rows_max: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """What `scan` would return after the changes. `reverse`: it returns the last row first."""
+        while changed := self._between(start, end):
+            deleted = sum(row is None for row in changed.values())
+            stored = scan(start, end, rows_max=rows_max + deleted)
+            if stored:
+                last = stored[-1][0]
+                start, end = (start, last) if reverse else (last + b"\x00", end)
+                # If the scan stopped at a limit, changes beyond its last row are not next.
+                beyond = self._between(start, end)
+                if beyond and (len(stored) == rows_max + deleted or scan(start, end, rows_max=1)):
+                    changed = {key: row for key, row in changed.items() if key not in beyond}
+            rows = sorted((dict(stored) | changed).items(), reverse=reverse)
+            found = [(key, row) for key, row in rows if row is not None]
+            if found or not stored:
+                return found[:rows_max]
+        return scan(start, end, rows_max=rows_max)
+
+    def _between(self, start: bytes, end: bytes) -> dict[bytes, bytes | None]:
+        changes, ordered = self.changes, self._ordered
+        for key in sorted(islice(reversed(changes), len(changes) - len(ordered))):
+            insort(ordered, key)
+        keys = ordered[bisect_left(ordered, start) : bisect_left(ordered, end)]
+        return {key: changes[key] for key in keys}

@@ -1,0 +1,120 @@
+"""The rows of a partition's database, of which the newest are in memory.
+
+    change ─▶ unwritten ─ write ─▶ database
+         └──▶ recent ◀──── get ───────┘
+
+Most rows are read or changed again a moment later: the applied LSN, the numbers of writers, an
+invocation at each of its steps. So changes are collected, and the database gets only the last value
+of each row. This risks nothing: the database, too, keeps its writes only in memory until a flush.
+
+A read of RocksDB costs as much as the rest of a step, and much more if a large row lies in the same
+block. So small rows stay in memory for a while, and those of the state machine stay for ever.
+Absence is cached, too, because a new invocation is looked up several times.
+
+Driven by the partition's store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from restate_node.protocol.partition.overlay import Overlay
+from restate_node.protocol.partition.tables import KIND_BYTES, MACHINE, rows_of
+from restate_node.runtime.ports import KeyValueStore
+
+FAMILY: Final = "data"
+UNWRITTEN_ROWS_MAX: Final = 192
+UNWRITTEN_BYTES_MAX: Final = 128 * 1024
+RECENT_ROWS_MAX: Final = 512
+RECENT_ROW_BYTES_MAX: Final = 1024
+SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
+
+
+class BufferedRows:
+    """A TableReader, and the only writer of its database. Reads and writes raise StoreError."""
+
+    __slots__ = ("_recent", "_store", "_unwritten")
+
+    def __init__(self, store: KeyValueStore) -> None:
+        self._store = store
+        self._unwritten = Overlay()
+        self._recent: dict[bytes, bytes | None] = dict(rows_of(self, MACHINE))
+        """Contains all unwritten rows."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the owner must call `write` before it changes more."""
+        unwritten = self._unwritten
+        return (
+            len(unwritten.changes) >= UNWRITTEN_ROWS_MAX
+            or unwritten.size_bytes >= UNWRITTEN_BYTES_MAX
+        )
+
+    def get(self, key: bytes) -> bytes | None:
+        if key in self._recent:
+            return self._recent[key]
+        row = self._store.get(FAMILY, key)
+        has_room = len(self._recent) < RECENT_ROWS_MAX
+        if has_room and (row is None or len(row) <= RECENT_ROW_BYTES_MAX):
+            self._recent[key] = row
+        return row
+
+    def scan(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        rows_max: int,
+        bytes_max: int = SCAN_BYTES_MAX,
+        reverse: bool = False,
+        keys_only: bool = False,
+    ) -> list[tuple[bytes, bytes]]:
+        """As `KeyValueStore.scan`. Unwritten rows do not count for `bytes_max`."""
+        scan = partial(
+            self._store.scan, FAMILY, bytes_max=bytes_max, reverse=reverse, keys_only=keys_only
+        )
+        rows = self._unwritten.scan_over(scan, start, end, rows_max, reverse=reverse)
+        return [(key, b"") for key, _ in rows] if keys_only else rows
+
+    def change(self, rows: Mapping[bytes, bytes | None], size_bytes: int = 0) -> None:
+        """Put rows, or delete them with None. Reads see that at once. The caller may omit the size
+        of rows that are all small.
+        """
+        self._recent.update(rows)
+        self._unwritten.changes.update(rows)
+        self._unwritten.size_bytes += size_bytes
+
+    def write(self) -> None:
+        """Write all changes in one batch. After StoreBusy they are still unwritten."""
+        changes = self._unwritten.changes
+        if not changes:
+            return
+        batch = self._store.batch()
+        for key in sorted(changes):  # RocksDB inserts neighbours faster
+            if (row := changes[key]) is None:
+                batch.delete(FAMILY, key)
+            else:
+                batch.put(FAMILY, key, row)
+        self._store.write(batch)
+        self._unwritten = Overlay()
+        self._make_room()
+
+    def delete_range(self, start: bytes, end: bytes) -> None:
+        """Write all changes, and then delete the rows of `[start, end)`."""
+        self.write()
+        batch = self._store.batch()
+        batch.delete_range(FAMILY, start, end)
+        self._store.write(batch)
+        self._recent = {key: row for key, row in self._recent.items() if not start <= key < end}
+
+    def _make_room(self) -> None:
+        """Drop the large rows and the oldest ones."""
+        first_kept = len(self._recent) - RECENT_ROWS_MAX // 2
+        self._recent = {
+            key: row
+            for number, (key, row) in enumerate(self._recent.items())
+            if (number >= first_kept and len(row or b"") <= RECENT_ROW_BYTES_MAX)
+            or key[:KIND_BYTES] == MACHINE
+        }
