@@ -51,6 +51,10 @@ def entry(
     return EntryWritten(3.0, node, 0, lsn, "inv_1", index, is_command, digest)
 
 
+def began(invocation: str = "inv_1") -> Event:
+    return StepSeen(3.0, invocation, -1, "version 7")
+
+
 def forgotten(lsn: int, index: int) -> Event:
     return EntryForgotten(3.0, "n1#1", 0, lsn, "inv_1", index)
 
@@ -217,6 +221,10 @@ GOOD: dict[str, list[list[Event]]] = {
         [ordered("PAUSE"), stage("PAUSED", 5), said("DONE")],
         [ordered("CANCEL"), said("ACCEPTED"), ended("409 cancelled", is_failure=True)],
     ],
+    "P14": [
+        [stage("INVOKED", 5, "n2#1"), began(), stage("INVOKED", 5)],
+        [stage("INVOKED", 5), killed(), began()],
+    ],
     "V3": [
         [Healed(9.0), called(1, 1, "Program/run"), answered(1, 68, "[]"), settled(70.0)],
         [Healed(9.0), called(1, 1, "Program/run")],
@@ -304,6 +312,11 @@ BAD: dict[str, list[list[Event]]] = {
         [ordered("PAUSE"), killed()],
         [ordered("KILL", at=4.0), killed()],
         [ordered("KILL", invocation="inv_3"), killed(caller="inv_2")],
+    ],
+    "P14": [
+        [called(1, 1, "Program/run"), began()],
+        [began(), stage("INVOKED", 5)],
+        [stage("INVOKED", 5), began("inv_2")],
     ],
     "V3": [
         [Healed(9.0), called(1, 1, "Program/run"), settled(70.0)],

@@ -94,6 +94,7 @@ TELLING = {
     "late-report-counts": ("P11", 13),
     "attach-loses-outcome": ("P12", 4),
     "pause-is-only-said": ("P13", 7),
+    "start-before-durable": ("P14", 4),
     "one-slot-too-many": ("F1", 22),
     "tokens-pile-up": ("F2", 22),
     "last-come-first-served": ("F3", 4),

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from restate_node.bifrost.errors import AppendFailed
+from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation import session
 from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import patch_state, progress
@@ -17,18 +19,26 @@ from restate_node.protocol.partition.invocation_table import InvocationRecord, S
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.worker import leader_work, outbox, replay
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.roles.worker.outbox import Outbox
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.term import Term
 from restate_node.roles.worker.timers import Timers
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.services import ServiceError, fetch
 from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.tasks import TaskKind
 from restate_node.sim.mutant import mutant
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.attempts import SessionBegin
+from restate_node.types.invocation_messages import SubmitInvocation
+from restate_node.types.invocations import Invocation, RawInvocationId
 from restate_node.types.journal import Entry, MessageType
+from restate_node.types.large_values import MARK
 from restate_node.types.offsets import Lsn
 from restate_node.types.records import RecordBatch
 from restate_node.types.wal import AttemptProgress
+from restate_node.wire import service_commands
 
 EARLY_MS: Final = 900
 
@@ -137,3 +147,25 @@ def journal_entry_overwritten(
 def reference_without_value(*_: object) -> list[bytes]:
     """A message to another partition refers to a large value, but its pieces stay behind."""
     return []
+
+
+@mutant(leader_work.LeaderWork, "submit")
+def start_before_durable(
+    inner: Original, work: leader_work.LeaderWork, request: SubmitInvocation, reply: Reply
+) -> None:
+    """The leader sends the start of a call to its service while the call is being logged (P14)."""
+    inner(work, request, reply)
+    call, context = request.invocation, vars(work.invoker)["_context"]
+    if not (call.target.kind.is_keyed or call.target.scope or MARK in call.argument):
+        context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, "early start", _start(call, context))
+
+
+async def _start(call: Invocation, context: RunContext) -> None:
+    place, services = context.places.find(call.target, None), context.services
+    if not isinstance(place, AttemptPlace):
+        return
+    journal = [service_commands.input(call.argument, call.headers)]
+    begin = SessionBegin(call.id, place.protocol_version, journal, random_seed=call.random_seed)
+    head, body = place.head(call.id), b"".join(session.Session(begin, services.frames).opening())
+    with suppress(ServiceError):
+        await fetch(services.transport, place.address, head, body, body_bytes_max=1 << 20)
