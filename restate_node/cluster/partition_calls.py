@@ -19,7 +19,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import cycle
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
@@ -32,8 +32,11 @@ from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.gossip import Leadership
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, plain_text
+from restate_node.types.partitions import Partition
 
 Reply = TypeVar("Reply", bound=msgspec.Struct)
+_Route: TypeAlias = tuple[Partition | None, GenerationalNodeId | None]
+"""The partition of a key, and its leader if that is alive."""
 
 FAILED_ATTEMPTS_MAX: Final = 3
 """A handler that fails, or rejects a request, would do so again."""
@@ -93,6 +96,8 @@ class PartitionCalls:
         self._loop = asyncio.get_running_loop()
         self._rounds: dict[_Round, None] = {}
         self._rounds_s = _round_lengths_s(self._patience.round_s)
+        self._last_asked: tuple[int, ...] = ()
+        self._last_route: _Route = (None, None)
         self.pausing_count = 0
         """Calls that wait before their next attempt, because no leader has accepted them."""
 
@@ -106,8 +111,7 @@ class PartitionCalls:
 
     def distance(self, partition_key: int) -> Distance:
         """How far away the leader for a key is."""
-        partition = self._metadata.partition_table.value.partition_of(partition_key)
-        leader = None if partition is None else self._leader_of(partition.id)
+        _, leader = self._route(partition_key)
         if leader is None or self.no_room(partition_key):
             return Distance.UNAVAILABLE
         return Distance.LOCAL if leader == self._metadata.me else Distance.REMOTE
@@ -121,8 +125,8 @@ class PartitionCalls:
         full = {node for node, seconds in told.items() if seconds >= LEADERS_MOVE_S}
         if not full:
             return None
-        partition = self._metadata.partition_table.value.partition_of(partition_key)
-        if partition is None or (leader := self._leader_of(partition.id)) is None:
+        partition, leader = self._route(partition_key)
+        if partition is None or leader is None:
             return None
         chain = self._metadata.logs.value.chain(partition.log_id)
         tail, nodes = chain and chain.tail, self._metadata.nodes.value
@@ -149,8 +153,7 @@ class PartitionCalls:
         patience, loop = self._patience, self._loop
         tries = _Tries(patience, loop.time())
         while True:
-            partition = self._metadata.partition_table.value.partition_of(partition_key)
-            leader = None if partition is None else self._leader_of(partition.id)
+            partition, leader = self._route(partition_key)
             if partition is None or leader is None:
                 tries.failed(_nobody(partition and partition.id))
             else:
@@ -193,6 +196,16 @@ class PartitionCalls:
 
     def _leads(self, place: _Round) -> bool:
         return self._leader_of(place.partition) == place.leader
+
+    def _route(self, partition_key: int) -> _Route:
+        """The last result is kept, because consecutive calls often have the same key."""
+        table, view = self._metadata.partition_table, self._leaders
+        asked = partition_key, table.revision, view.leaders.revision, view.alive.revision
+        if asked != self._last_asked:
+            partition = table.value.partition_of(partition_key)
+            leader = None if partition is None else self._leader_of(partition.id)
+            self._last_asked, self._last_route = asked, (partition, leader)
+        return self._last_route
 
     def _leader_of(self, partition: PartitionId) -> GenerationalNodeId | None:
         leadership = self._leaders.leaders.value.get(partition)
