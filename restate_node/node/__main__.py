@@ -74,14 +74,10 @@ def _begin_log(loaded: LoadedConfig) -> FilteringBoundLogger:
     """Call it before the long imports: they can warn, and people see at once what starts."""
     import structlog
 
-    from restate_node.runtime.log_filter import parse_log_filter
-    from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
+    from restate_node.node.log_setup import configure_log
 
     options = loaded.options
-    colours = sys.stdout.isatty() and not options.log_disable_ansi_codes
-    log_filter, complaints = parse_log_filter(options.log_filter)
-    configure(LineFormat(options.log_format.value), log_filter, colours=colours)
-    log_uncaught_exceptions()
+    complaints = configure_log(options)
     logger = structlog.get_logger("restate_node")
     logger.info(
         "starting",

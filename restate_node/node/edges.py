@@ -1,4 +1,4 @@
-"""The servers of a node: gRPC methods and pages on the fabric port, the admin API, the ingress.
+"""The servers of a node: gRPC methods and pages on the fabric port, and the admin API.
 
 The handlers are plain classes of the roles. This module only assigns them to paths, and to the
 methods in the table that `protos/generate.py` writes: `find_tail` serves `FindTail`.
@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.node.ingress.server import ingress_api
 from restate_node.node.metrics import registry_of
 from restate_node.node.node import Node
 from restate_node.node.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
@@ -37,10 +38,6 @@ from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.admin.state_patch import StatePatcher
-from restate_node.roles.http_ingress.application import Ingress
-from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
-from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.log_server.control_plane import LogServerSvc
 from restate_node.roles.metadata_server.control_plane import (
     MetadataProxyHandlers,
@@ -80,8 +77,6 @@ from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
 
 Handlers = TypeVar("Handlers")
 
-RECORD_OVERHEAD_BYTES: Final = 256 * 1024
-"""The space in a record for the parts of an invocation besides its argument, mostly headers."""
 LONG_TIMEOUT_MS: Final = 60 * 60 * 1000
 """The maximum of `restatectl --request-timeout`. The client decides how long it waits."""
 TIMEOUTS_MS: Final[Mapping[object, int]] = {
@@ -116,12 +111,17 @@ def _open_stores(disk: Disk) -> Mapping[str, RocksStore]:
 
 def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, PageHandler]:
     """Plain HTTP on the fabric port."""
+    render_metrics = metrics_page(registry_of(node, watchdog))
 
     async def health() -> Page:
         status = 200 if node.disk_watch.has_room else 503
         return Page(status, "application/json", handlers.health_json())
 
-    return {"/health": health, "/metrics": metrics_page(registry_of(node, watchdog))}
+    async def metrics() -> Page:
+        await node.synchronize()
+        return await render_metrics()
+
+    return {"/health": health, "/metrics": metrics}
 
 
 def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
@@ -154,7 +154,12 @@ def admin_api(node: Node) -> AsgiApplication:
     assert node.ports.services is not None, "an admin node can call services"
     ingress = node.options.ingress.advertised_address
     registry = SchemaRegistry(
-        node.cache, node.client, node.ports.services, node.clock, node.ports.stream()
+        node.cache,
+        node.client,
+        node.ports.services,
+        node.clock,
+        node.ports.stream(),
+        node.synchronize,
     )
     return AdminApplication(
         AdminSources(
@@ -185,7 +190,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             cluster=_started(node.cluster_sources),
             activity=Activity(_query_engine(node), node.clock),
             clock=node.clock,
-            ingress=ingress_api(node),
+            ingress=ingress_api(node.ingress_parts()),
             admin_api=admin_api(node),
         )
     )
@@ -208,53 +213,6 @@ def _query_engine(node: Node) -> QueryEngine:
         node.queries,
         rules=RuleStore(node.client).read,
     )
-
-
-def ingress_api(node: Node) -> Ingress:
-    """The ingress of a node that is ready."""
-    client = InvocationClient(
-        _started(node.calls),
-        node.clock,
-        node.ports.stream(),
-        node.record_limit.cluster_format,
-        node.options.worker.invoker.concurrent_invocations_limit,
-    )
-    configured_bytes = node.options.ingress.request_size_limit_bytes
-
-    def body_bytes_max() -> int:
-        """A body travels in one record, beside the headers that came with it."""
-        room_bytes = node.record_limit.bytes_max - RECORD_OVERHEAD_BYTES
-        return max(0, min(configured_bytes, room_bytes))
-
-    ingestion = IngestionContext(
-        options=node.options.ingress.ingestion_api,
-        metadata=node.cache,
-        handler_defaults=node.handler_defaults,
-        calls=_started(node.calls),
-        memory=node.memory,
-        clock=node.clock,
-        rng=node.ports.stream(),
-        cluster_format=node.record_limit.cluster_format,
-        message_bytes_max=body_bytes_max,
-        no_room=node.disk_watch.no_room,
-    )
-    return Ingress(
-        node.cache.schema,
-        client,
-        node.handler_defaults,
-        body_bytes_max,
-        node.memory,
-        node.disk_watch.no_room,
-        meters=node.ports.meters,
-        ingestion=IngestionService(ingestion),
-        spans=_request_spans(node),
-    )
-
-
-def _request_spans(node: Node) -> RequestSpans | None:
-    if node.ports.tracer is None:
-        return None
-    return RequestSpans(node.ports.tracer, node.ports.stream(), node.cluster_format)
 
 
 def _advertised(node: Node) -> list[NamedAddress]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
 from typing import TypeAlias
@@ -24,22 +24,21 @@ from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.real.memory_limit import resident_bytes
 from restate_node.runtime.real.rocksdb_metrics import read_rocksdb
 from restate_node.runtime.summary import WINDOW_S, Distribution, Summary
 from restate_node.types import metrics
 from restate_node.types.gossip import NodeLiveness
 from restate_node.types.metric import QUANTILES, Metric, MetricKind
 
-_Row: TypeAlias = tuple[Sequence[str | int], float | Distribution | Summary]
-"""The values of the labels of a series, and its own value."""
+_Rows: TypeAlias = dict[tuple[str | int, ...], float | Distribution | Summary]
+"""The series of a metric, by the values of their labels."""
 
 
 def registry_of(node: Node, watchdog: LoopWatchdog) -> CollectorRegistry:
     """All metrics of the node and of its process."""
     node.ports.meters.summaries[metrics.LOOP_LAG] = watchdog.lag
     registry = CollectorRegistry()
-    registry.register(_NodeCollector(node, watchdog))
+    registry.register(_NodeCollector(node))
     ProcessCollector(registry=registry)
     return registry
 
@@ -58,33 +57,35 @@ async def keep_sampling(meters: Meters) -> None:
 class _NodeCollector(Collector):
     """Leaves out the metrics that have no series, such as those of other roles."""
 
-    def __init__(self, node: Node, watchdog: LoopWatchdog) -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
-        self._watchdog = watchdog
         options = node.options
         self._labels = {"cluster_name": options.cluster_name, "node_name": str(options.node_name)}
 
     def collect(self) -> Iterator[Family]:
-        meters, rows = self._node.ports.meters, defaultdict[Metric, list[_Row]](list)
+        meters, rows = self._node.ports.meters, defaultdict[Metric, _Rows](dict)
         for series, value in (*self._read(), *meters.counts.items(), *meters.summaries.items()):
             key = (series,) if isinstance(series, Metric) else series
-            rows[key[0]].append((key[1:], value))
+            known = rows[key[0]].get(key[1:])
+            if isinstance(known, int | float) and isinstance(value, int | float):
+                value += known  # Each process of the node reports its part.
+            rows[key[0]][key[1:]] = value
         for topic in metrics.TOPICS:
             yield from (self._family(one, rows[one]) for one in topic.metrics if one in rows)
 
     def _read(self) -> Readings:
-        yield from _process(self._node, self._watchdog)
+        yield metrics.UPTIME, self._node.uptime_s
         yield from _disk(self._node.ports.disk)
         yield from _cluster(self._node)
         yield from _raft(self._node)
         for read in self._node.ports.meters.readers:
             yield from read()
 
-    def _family(self, metric: Metric, rows: Sequence[_Row]) -> Family:
+    def _family(self, metric: Metric, rows: _Rows) -> Family:
         name, is_counter = metric.name, metric.kind is MetricKind.COUNTER
         stem = name.removesuffix("_total") if is_counter else name
         family = Family(stem, metric.meaning, metric.kind.value)
-        for values, source in rows:
+        for values, source in rows.items():
             named = zip(metric.labels, map(str, values), strict=False)
             labels = self._labels | {label: text for label, text in named if text}
             value = source.read() if isinstance(source, Summary) else source
@@ -96,14 +97,6 @@ class _NodeCollector(Collector):
             family.add_sample(f"{name}_sum", labels, value.total)
             family.add_sample(f"{name}_count", labels, value.events)
         return family
-
-
-def _process(node: Node, watchdog: LoopWatchdog) -> Readings:
-    yield metrics.UPTIME, node.uptime_s
-    if resident := resident_bytes():
-        yield metrics.RESIDENT_MEMORY, resident
-    for cause, stalls in watchdog.stalls.items():
-        yield (metrics.LOOP_STALLS, cause.value), stalls
 
 
 def _disk(disk: Disk) -> Readings:

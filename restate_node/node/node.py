@@ -2,7 +2,7 @@
 then stops them in order.
 
     ports ─▶ cache, fabric, client ─▶ [metadata server] ─▶ provision? ─▶ join ─▶ membership, sync
-          ─▶ [log server] ─▶ log ─▶ [worker] ─▶ [admin] ─▶ ready
+          ─▶ [log server] ─▶ log ─▶ [worker] ─▶ [admin] ─▶ [ingress processes] ─▶ ready
 
 The roles of the node decide which parts in brackets exist. Roles do not import each other. They
 exchange messages through the fabric, even inside one process. This module opens no socket and
@@ -28,10 +28,12 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient, MetadataRejected
 from restate_node.cluster.metadata_sync import MetadataSync
 from restate_node.cluster.partition_calls import PartitionCalls
-from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.node import boot
 from restate_node.node.disk_watch import DiskWatch
+from restate_node.node.fabric_setup import open_fabric
+from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.ingress.supervisor import IngressSupervisor
 from restate_node.node.marker import MarkerOfMember, read_marker
 from restate_node.node.node_rows import OwnRows
 from restate_node.node.ports import Ports
@@ -68,7 +70,6 @@ from restate_node.runtime.tasks import ShutdownCause, TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.cluster_secret import secret_of
 from restate_node.types.fabric import Peer
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.metadata_messages import MetadataServerPhase
@@ -112,15 +113,7 @@ class Node:
         self.record_limit = RecordLimit(
             options.bifrost.record_size_limit_bytes, self.cluster_format
         )
-        networking = options.networking
-        self.fabric = Fabric(
-            ports.transport,
-            self.cache,
-            self.tasks,
-            ports.stream(),
-            secret_of(options),
-            max(networking.connect_timeout_ms, networking.handshake_timeout_ms) / 1000,
-        )
+        self.fabric = open_fabric(options, ports.transport, self.cache, self.tasks, ports.stream())
         self.client = MetadataClient(
             self.fabric,
             self.cache,
@@ -151,6 +144,7 @@ class Node:
         self.cluster_ctrl: ClusterCtrl | None = None
         self.query_service: QueryService | None = None
         self.cluster_sources: ClusterSources | None = None
+        self.supervisor: IngressSupervisor | None = None
 
     def has_role(self, role: Role) -> bool:
         return role in self.options.roles
@@ -174,6 +168,27 @@ class Node:
             )
             raise MetadataRejected(text)
         return await self.forming.found(wanted)
+
+    def ingress_parts(self) -> IngressParts:
+        """What an ingress in the main process needs."""
+        assert self.calls is not None, "the node has joined"
+        return IngressParts(
+            options=self.options,
+            handler_defaults=self.handler_defaults,
+            cache=self.cache,
+            calls=self.calls,
+            clock=self.clock,
+            rng=self.ports.stream(),
+            memory=self.memory,
+            no_room=self.disk_watch.no_room,
+            meters=self.ports.meters,
+            tracer=self.ports.tracer,
+        )
+
+    async def synchronize(self) -> None:
+        """Give the ingress processes the newest metadata, and take their newest metrics."""
+        if self.supervisor is not None:
+            await self.supervisor.synchronize()
 
     # ------------------------------------------------------------ start
 
@@ -202,6 +217,7 @@ class Node:
         self._start_repairs(membership, bifrost)
         self._start_worker(me, membership, bifrost)
         self._start_admin(me, membership, bifrost)
+        self._start_supervisor(membership)
         own = OwnRows(me, self.options, bifrost, self.log_server)
         self.fabric.router.on(ReadNodeRows, own.answer)
         membership.ready()
@@ -416,6 +432,16 @@ class Node:
         self.query_service = QueryService(cluster_engine(sources, self.queries))
         collector.start(self.tasks)
         self.controller.start(self.tasks)
+
+    def _start_supervisor(self, membership: Membership) -> None:
+        """Without a configured number, the processes start when the ingress first needs them."""
+        if self.ports.processes is None:
+            return
+        self.supervisor = IngressSupervisor(
+            self.ports.processes, self.ingress_parts(), membership, self.fabric, self.tasks
+        )
+        if self.options.processes is not None:
+            self.supervisor.start()
 
     def _report_without_processors(self, _: Peer, __: GetNodeState, reply: Reply) -> None:
         assert self.cache.me is not None

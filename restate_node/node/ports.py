@@ -7,6 +7,7 @@ from random import Random
 
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, ObjectStore, Transport
+from restate_node.runtime.processes import Processes
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tracing import Tracer
 
@@ -29,6 +30,8 @@ class Ports:
     meters: Meters = field(default_factory=Meters)
     tracer: Tracer | None = None
     """None when no endpoint is configured."""
+    processes: Processes | None = None
+    """Starts ingress processes. None: the node has one process."""
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

@@ -12,13 +12,11 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import re
 import signal
 import sys
 import tempfile
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,14 +26,22 @@ from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
 from restate_node.node.edges import grpc_handlers, node_ctl, pages
-from restate_node.node.http_ports import admin_server, ingress_server
+from restate_node.node.http_ports import admin_server, main_ingress_server
+from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.marker import MarkerError
 from restate_node.node.metrics import keep_sampling
 from restate_node.node.node import Node
 from restate_node.node.node_ctl import AddressKind, NamedAddress
 from restate_node.node.port_security import PortSecurity
 from restate_node.node.ports import Ports
+from restate_node.node.process_setup import (
+    open_data_plane,
+    open_tracer,
+    prepare_process,
+    watch_process,
+)
 from restate_node.protocol.memory_shares import MemoryShares
+from restate_node.protocol.process_plan import ProcessPlan, plan_processes
 from restate_node.roles.admin.sql.engine import has_sql_packages
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.log_server.start import CannotStart
@@ -43,26 +49,27 @@ from restate_node.roles.metadata_server.service import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, StoreError
+from restate_node.runtime.processes import Processes
 from restate_node.runtime.real.certificates import CertificateError
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
-from restate_node.runtime.real.data_plane import DataPlane, DataPlaneOptions
+from restate_node.runtime.real.core_limit import usable_cores
+from restate_node.runtime.real.data_plane import DataPlane
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.front import Front, FrontOptions
 from restate_node.runtime.real.front_address import AddressUnusable, ListenAddress
 from restate_node.runtime.real.http_server import HttpServer
-from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
-from restate_node.runtime.real.memory import return_unused, reuse_large_blocks, share_heaps
+from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.memory_limit import free_memory_bytes
 from restate_node.runtime.real.objects.store import open_objects
-from restate_node.runtime.real.open_files import open_files_max, raise_open_files
+from restate_node.runtime.real.open_files import open_files_max
+from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.rocksdb_options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.services.transport import open_services
 from restate_node.runtime.real.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
-from restate_node.runtime.tracing import Tracer
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.nodes import Role
 from restate_node.types.options import ListenMode, LogFormat, NodeOptions
@@ -75,15 +82,9 @@ EXIT_FAILED: Final = 1
 LOOK_S: Final = 0.25
 LOOKS_MAX: Final = 240
 """One minute. Other log lines report partitions that need more time."""
-STALL_FRAMES_MAX: Final = 4
-STALL_WARNED_MS: Final = 1000
-"""Other nodes treat a node as dead that is silent for this long. Shorter stalls are debug lines,
-because every busy machine has them. So are stalls during the start.
-"""
-FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
 CLIENT_PORTS: Final = (
     ("admin", TaskKind.ADMIN, admin_server),
-    ("ingress", TaskKind.INGRESS, ingress_server),
+    ("ingress", TaskKind.INGRESS, main_ingress_server),
 )
 EXPECTED: Final = (
     BootError,
@@ -107,23 +108,19 @@ class StartError(Exception):
 
 async def run_process(options: NodeOptions) -> int:
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
-    memory_bytes = free_memory_bytes()
-    share_heaps()
-    reuse_large_blocks(MemoryShares.of(memory_bytes).free_heap)
-    raise_open_files()
+    plan = _plan(options)
+    prepare_process(plan.main_bytes)
     addresses = _addresses(options)
     for name, address in addresses.items():
         _check_free(name, address)
     try:
         security = PortSecurity(options)
-        node, data_plane = _build(options, security, memory_bytes)
+        data_plane = open_data_plane(options, security)
+        node = _build(options, data_plane, plan)
     except (CertificateError, IdentityKeyError, StoreError, MarkerError) as error:
         raise StartError(str(error)) from None
     serving = asyncio.Event()
-    watchdog = LoopWatchdog(partial(_report_stall, serving))
-    watchdog.start()
-    returning = return_unused(memory_bytes // 2)
-    node.tasks.spawn(TaskKind.BACKGROUND, "unused memory", returning)
+    watchdog = watch_process(node.tasks, node.ports.meters, security, plan.main_bytes, serving)
     node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
     with ExitStack() as resources:
         sockets = _sockets(options, resources)
@@ -136,18 +133,15 @@ async def run_process(options: NodeOptions) -> int:
     return _exit_code(cause, options.log_format)
 
 
-def _build(
-    options: NodeOptions, security: PortSecurity, memory_bytes: int
-) -> tuple[Node, DataPlane]:
+def _plan(options: NodeOptions) -> ProcessPlan:
+    if sys.platform == "linux" and Role.HTTP_INGRESS in options.roles:
+        return plan_processes(options.processes, usable_cores(), free_memory_bytes())
+    return plan_processes(1, 1, free_memory_bytes())
+
+
+def _build(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> Node:
     directory = Path(options.base_dir) / str(options.node_name)
-    networking = options.networking
-    limits = DataPlaneOptions(
-        connect_timeout_ms=networking.connect_timeout_ms,
-        keep_alive_interval_ms=networking.keep_alive_interval_ms,
-        keep_alive_timeout_ms=networking.keep_alive_timeout_ms,
-    )
-    data_plane = DataPlane(limits, security.calls())
-    shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
+    shares = MemoryShares.of(plan.main_bytes, options.rocksdb_total_memory_size_bytes)
     disk = RealDisk(directory, StoreMemory(shares.block_cache, shares.write_buffers))
     seed = int.from_bytes(os.urandom(16), "big")
     rng = random.Random(seed)
@@ -163,11 +157,19 @@ def _build(
         rng,
         objects,
         services,
-        memory_bytes,
+        plan.main_bytes,
         meters,
-        _tracer(options),
+        open_tracer(options),
+        _processes(options, data_plane, plan),
     )
-    return Node(options, ports, str(directory)), data_plane
+    return Node(options, ports, str(directory))
+
+
+def _processes(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> Processes | None:
+    if not plan.ingress_count:
+        return None
+    settings = ChildSettings(options, plan.ingress_bytes)
+    return RealProcesses("restate_node.node.ingress", settings, plan.ingress_count, data_plane)
 
 
 def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
@@ -176,19 +178,6 @@ def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
     except ValueError as error:
         raise StartError(str(error)) from None
     return None if opened is None else opened[0]
-
-
-def _tracer(options: NodeOptions) -> Tracer | None:
-    """A mistake here does not stop the node: release 0.1.0 started with any of these values."""
-    try:
-        if options.tracing.receiver() is None:
-            return None
-        from restate_node.runtime.real.tracing.tracer import OtlpTracer
-
-        return OtlpTracer(options.tracing, f"{options.cluster_name}/{options.node_name}")
-    except Exception as error:  # the SDK rejects its variables with exceptions of several kinds
-        logger.warning("tracing is off", reason=str(error))
-        return None
 
 
 async def _serve_fabric_port(
@@ -226,9 +215,6 @@ async def _serve_fabric_port(
         node.tasks.spawn(TaskKind.CONTROL_PLANE, "fabric port", front.run()),
     ]
     started = [control_plane.started.wait(), front.started.wait()]
-    if security.certificates is not None:
-        refreshing = security.certificates.refresh()
-        node.tasks.spawn(TaskKind.BACKGROUND, "certificates", refreshing)
     await _first_failure_or_all(tasks, started)
 
 
@@ -243,6 +229,7 @@ async def _serve_clients(
     Log that the node is ready when they listen.
     """
     await node.ready.until(bool)
+    structlog.contextvars.bind_contextvars(node=str(node.cache.me))
     servers: list[HttpServer] = []
     for name, kind, build in CLIENT_PORTS:
         if name in addresses:
@@ -377,12 +364,3 @@ def _sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
             ) from None
         directory = Path(made)
     return {name: directory / file for name, file in names.items()}
-
-
-def _report_stall(serving: asyncio.Event, stall: LoopStall) -> None:
-    """One line with the innermost calls of the stack, the last one first."""
-    calls = [f"{file}:{line} {name}" for file, line, name in FRAME.findall(stall.stack)]
-    where = {"where": " < ".join(calls[: -STALL_FRAMES_MAX - 1 : -1])} if calls else {}
-    is_noticed = serving.is_set() and stall.late_ms >= STALL_WARNED_MS
-    log = logger.warning if is_noticed else logger.debug
-    log("event loop was blocked", late_ms=round(stall.late_ms), by=stall.cause.value, **where)

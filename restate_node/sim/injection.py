@@ -31,6 +31,7 @@ from restate_node.sim.nemesis import (
     Resets,
     Stall,
 )
+from restate_node.sim.nemesis_processes import ProcessKill
 from restate_node.sim.nemesis_storage import (
     FullDisk,
     ObjectFault,
@@ -69,6 +70,8 @@ async def _strike(fault: Fault, world: World) -> None:
             world.crash(fault.host, fault.death)
             await asyncio.sleep(fault.seconds)
             world.start(fault.host)
+        case ProcessKill():
+            world.kill_child(fault.host, fault.number)
         case Blackout():
             await _black_out(fault, world)
         case Pause():

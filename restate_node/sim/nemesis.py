@@ -18,7 +18,7 @@ And a changed product meets the same faults.
     full disk  writes do not fit; the host is restarted when they do
 
 `nemesis_storage` plans faults of stored copies and of the object store, `nemesis_strain` wrong
-clocks and slow processors.
+clocks and slow processors, `nemesis_processes` the death of an ingress process.
 
 Invariants: equal arguments give equal schedules; the budget holds at every instant.
 """
@@ -34,6 +34,7 @@ from typing import Final, TypeAlias
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.streams import Streams
 from restate_node.sim.budget import Budget
+from restate_node.sim.nemesis_processes import ProcessKill, plan_kills
 from restate_node.sim.nemesis_storage import FullDisk, StorageFault, StoreLoss, plan_storage
 from restate_node.sim.nemesis_strain import Strain, plan_strain
 from restate_node.sim.scenario import Losses, Scenario
@@ -183,6 +184,7 @@ Fault: TypeAlias = (
     | BusyDisk
     | StorageFault
     | Strain
+    | ProcessKill
 )
 
 IMPAIRING: Final = (Crash, Pause, Isolation, Stall, DiskError, FullDisk)
@@ -229,6 +231,7 @@ def plan_all(
     storage = plan_storage(objects, losses, hosts, budget, scenario)
     faults += storage
     faults += plan_strain(streams.stream("nemesis/strain"), hosts, budget)
+    faults += plan_kills(streams.stream("nemesis/processes"), hosts, budget, scenario.processes)
     for loss in storage:
         if isinstance(loss, StoreLoss) and losses.random() < COMPANION_PROBABILITY:
             faults.append(_companion(losses, loss, hosts, budget))

@@ -52,6 +52,7 @@ from restate_node.sim.recorder import Recorder
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
     MANY_PARTITIONS_PROBABILITY,
+    PROCESSES,
     Losses,
     Scenario,
     choose,
@@ -59,13 +60,13 @@ from restate_node.sim.scenario import (
 from restate_node.sim.service_trouble import ServicePark
 from restate_node.sim.settling import Settling
 from restate_node.sim.timeline import Sink, Timeline
-from restate_node.sim.workloads import ingestion, schedules
+from restate_node.sim.workloads import ingestion, invocations, schedules
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
 from restate_node.sim.workloads.registration import ADDRESSES
 from restate_node.sim.workloads.workload import Stage
-from restate_node.sim.world import CLOCK_SKEW_MS_MAX, NodeLife, World, WorldOptions
+from restate_node.sim.world import CLOCK_SKEW_MS_MAX, IngressLife, NodeLife, World, WorldOptions
 from restate_node.types.options import DurabilityMode
 from restate_node.types.processor_messages import ReplayStatus, RunMode
 
@@ -133,7 +134,7 @@ class SimulatedRun:
         setting = options.world or _setting(loop.streams)
         self.scenario = setting.scenario
         self.faults = plan_all(loop.streams, setting.hosts, options.budget, setting.scenario)
-        self.world = World(loop, setting, self.recorder, self.found, self._serve)
+        self.world = World(loop, setting, self.recorder, self.found, self._serve, self._call)
         self.stage.load = setting.scenario.load
         self.services = ServicePark(self.world.services, self._handlers().service(), ADDRESSES)
         self.ambush = Ambush(
@@ -161,7 +162,12 @@ class SimulatedRun:
                 self._spawn(life, client(life, self.stage), client.__module__)
             if self.stage.load is not None and self.scenario.has_schedules:
                 self._spawn(life, self._schedule_load().run(life, self.stage), "schedules")
-            if self.stage.load is not None and self.scenario.has_ingestion:
+
+    def _call(self, life: IngressLife) -> None:
+        """Start the clients of an ingress that became ready. They die with its process."""
+        if self.stage.load is not None:
+            self._spawn(life, invocations.run(life, self.stage), "caller")
+            if self.scenario.has_ingestion:
                 self._spawn(life, ingestion.produce(self._topic, life, self.stage), "producer")
 
     def _schedule_load(self) -> schedules.ScheduleLoad:
@@ -374,6 +380,7 @@ class SimulatedRun:
 
 def _scenario(streams: Streams) -> Scenario:
     scenario = choose(streams.stream("scenario"))
+    scenario = replace(scenario, processes=streams.stream("processes").choice(PROCESSES))
     if streams.stream("size").random() < MANY_PARTITIONS_PROBABILITY:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
     if streams.stream("schedules").random() < schedules.PROBABILITY:

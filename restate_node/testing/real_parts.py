@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
-from restate_node.node.http_ports import admin_server, ingress_server
+from restate_node.node.http_ports import admin_server, main_ingress_server
 from restate_node.node.node import Node
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.clock import RealClock
@@ -29,7 +29,7 @@ LOOPBACK: Final = "127.0.0.1"
 async def open_edges(node: Node) -> Edges:
     """Open the ingress and the admin port of a ready node. They close together with the node."""
     admin = admin_server(node, ListenAddress(LOOPBACK, 0))
-    ingress = ingress_server(node, ListenAddress(LOOPBACK, 0))
+    ingress = main_ingress_server(node, ListenAddress(LOOPBACK, 0))
     node.tasks.spawn(TaskKind.ADMIN, "admin port", admin.run())
     node.tasks.spawn(TaskKind.INGRESS, "ingress port", ingress.run())
     await asyncio.gather(admin.started.wait(), ingress.started.wait())

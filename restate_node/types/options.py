@@ -463,9 +463,13 @@ class NetworkingOptions:
 class NodeOptions:
     """Everything about one node."""
 
-    roles: Annotated[tuple[Role, ...], of_kind(Kind.CHOICES, "What this process hosts.", Role)] = (
+    roles: Annotated[tuple[Role, ...], of_kind(Kind.CHOICES, "What this node hosts.", Role)] = (
         tuple(Role)
     )
+    processes: Annotated[
+        int | None,
+        count("Processes on Linux. auto: under load one per core, up to 4.", None, 1, 64, "auto"),
+    ] = None
     cluster_name: Annotated[
         str, text("Name of the cluster; nodes of another cluster are refused.")
     ] = "localcluster"

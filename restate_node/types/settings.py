@@ -71,7 +71,7 @@ class Setting:
     choices: type[Enum] | None = None
     key: str | None = None
     unset: str | None = None
-    """The word that users write for None, if the default is not None."""
+    """The word that users write for None."""
     follows: str | None = None
     """Key of another limit: it bounds this one, and is its default."""
 

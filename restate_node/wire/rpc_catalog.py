@@ -21,6 +21,7 @@ from restate_node.types import invocation_messages as invocations
 from restate_node.types import log_messages as log
 from restate_node.types import metadata_messages as store
 from restate_node.types import node_row_messages as node_rows
+from restate_node.types import process_messages as processes
 from restate_node.types import processor_messages as processors
 from restate_node.types.fabric import Swimlane
 
@@ -88,6 +89,7 @@ METHODS: tuple[Method, ...] = (
     _row(30, gossip.Gossip, None, Swimlane.GOSSIP),
     _row(31, gossip.AskGossip, gossip.Gossip, Swimlane.GOSSIP),
     _row(32, node_rows.ReadNodeRows, node_rows.NodeRows, Swimlane.GENERAL),
+    _row(33, processes.UpdateView, processes.ViewUpdated, Swimlane.GENERAL),
     _row(40, log.Store, log.LogletHeader, Swimlane.APPEND),
     _row(41, log.Release, None, Swimlane.APPEND),
     _row(42, log.Seal, log.LogletHeader, Swimlane.GENERAL),

@@ -104,6 +104,7 @@ class CountingLoad:
             while post(f"{self.nodes[node].ingress}/Tally/{name}/add", 1, key) is None:
                 node = (node + 1) % len(self.nodes)
             self.called[name] += 1
+            node = (node + 1) % len(self.nodes)
 
 
 def post(url: str, amount: int, idempotency_key: str) -> bytes | None:

@@ -12,7 +12,7 @@ import sys
 import time
 from functools import partial
 
-from restate_node.node import process
+from restate_node.node import process_setup
 from restate_node.node.__main__ import main
 from restate_node.runtime.real.loop import LoopWatchdog, LoopWatchdogOptions
 
@@ -29,5 +29,5 @@ def stall(*_: object) -> None:
 if __name__ == "__main__":
     signal.signal(STALL, stall)
     closely = LoopWatchdogOptions(tick_ms=1, hang_ms=20)
-    setattr(process, "LoopWatchdog", partial(LoopWatchdog, options=closely))  # noqa: B010
+    setattr(process_setup, "LoopWatchdog", partial(LoopWatchdog, options=closely))  # noqa: B010
     sys.exit(main())

@@ -11,7 +11,7 @@ because discovery calls code of the user.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -87,7 +87,12 @@ class SchemaRegistry:
         transport: ServiceTransport,
         clock: Clock,
         rng: random.Random,
+        publish: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        """`publish` returns when all processes of the node have the schema of `metadata`. So the
+        caller's next request to the ingress sees a change.
+        """
+        self._publish = publish
         self._metadata = metadata
         self._store = store
         self._transport = transport
@@ -204,6 +209,8 @@ class SchemaRegistry:
         if blob is None:
             return Schema(Version(0))
         self._metadata.install_blob(MetadataKind.SCHEMA, blob)
+        if self._publish is not None:
+            await self._publish()
         return decode_schema(blob)
 
 

@@ -351,6 +351,11 @@ class DataPlane:
         self._options.validate()
         self._tls = tls
         self._acceptor: FrameAcceptor | None = None
+        self._neighbours: dict[str, Callable[[], socket.socket]] = {}
+
+    def add_neighbour(self, address: str, connect: Callable[[], socket.socket]) -> None:
+        """Give an address to another process of this node. `connect` may raise OSError."""
+        self._neighbours[address] = connect
 
     async def resolve(self, address: str) -> tuple[str, ...]:
         """See `Transport.resolve`."""
@@ -377,7 +382,7 @@ class DataPlane:
         connection.deliver_to(receiver)
         try:
             async with asyncio.timeout(self._options.connect_timeout_ms / 1000):
-                await self._open(parse_address(address), lambda: connection)
+                await self._open(address, lambda: connection)
         except TimeoutError as error:
             raise Unreachable(
                 f"{address} does not answer within {self._options.connect_timeout_ms} ms"
@@ -386,9 +391,11 @@ class DataPlane:
             raise Unreachable(f"cannot connect to {address}: {error}") from error
         return connection
 
-    async def _open(self, endpoint: Endpoint, factory: Callable[[], asyncio.Protocol]) -> None:
+    async def _open(self, address: str, factory: Callable[[], asyncio.Protocol]) -> None:
         loop, tls = asyncio.get_running_loop(), self._tls
-        if endpoint.path:
+        if address in self._neighbours:
+            await loop.create_unix_connection(factory, sock=self._neighbours[address]())
+        elif (endpoint := parse_address(address)).path:
             await loop.create_unix_connection(factory, endpoint.path)
         elif tls is not None and (endpoint.is_secure or tls.is_required):
             transport, _ = await loop.create_connection(
@@ -404,6 +411,11 @@ class DataPlane:
     def accept(self, acceptor: FrameAcceptor) -> None:
         """Pass every incoming connection to `acceptor` from now on."""
         self._acceptor = acceptor
+
+    async def accept_socket(self, connected: socket.socket) -> None:
+        """Take over a connection from another process of this node."""
+        connection = _Accepted(self._options, "a process of this node", self._acceptor)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, connected)
 
     def accept_connection(
         self, transport: asyncio.Transport, already_read: bytes

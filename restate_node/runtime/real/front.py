@@ -17,8 +17,10 @@ most `identify_timeout_ms`; with one more, the one that has been silent longest 
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TypeAlias, cast
 
@@ -26,7 +28,7 @@ import structlog
 
 from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.real.front_address import AddressUnusable, ListenAddress
-from restate_node.runtime.real.listener import Listener, Openings, listen
+from restate_node.runtime.real.listener import Listener, Openings, PassOn, listen
 from restate_node.runtime.real.tls import TlsPort, certificate_names
 from restate_node.runtime.real.unix_socket import listen_on_path, remove_socket
 
@@ -63,15 +65,18 @@ class Front:
 
     def __init__(
         self,
-        address: ListenAddress,
+        address: ListenAddress | None,
         magical: Acceptor,
         ordinary: Acceptor,
         options: FrontOptions | None = None,
         magic: bytes = FRAME_MAGIC,
         socket_path: Path | None = None,
         tls: TlsPort | None = None,
+        pass_on: PassOn | None = None,
     ) -> None:
-        """`socket_path` is a unix socket for the same clients, without TLS."""
+        """`socket_path` is a unix socket for the same clients, without TLS. Without an `address`,
+        connections come only through `take`.
+        """
         self.options = options or FrontOptions()
         self.options.validate()
         self._address = address
@@ -80,6 +85,8 @@ class Front:
         self.magic = magic
         self._socket_path = socket_path
         self._tls = tls
+        self._pass_on = pass_on
+        self._listener: Listener | None = None
         self._unidentified = ConnectionPlaces[asyncio.Transport](self.options.unidentified_max)
         self._bound: ListenAddress | None = None
         self.handed_over_count = 0
@@ -100,7 +107,7 @@ class Front:
         """Accept connections until cancelled. Raises AddressUnusable. Connections that were passed
         on stay open.
         """
-        sockets = await listen(self._address, self.options.backlog_max)
+        sockets = await listen(self._address, self.options.backlog_max) if self._address else []
         if self._socket_path is not None:
             try:
                 sockets.append(await listen_on_path(self._socket_path, self.options.backlog_max))
@@ -112,8 +119,8 @@ class Front:
             self.options.unidentified_max + self.options.backlog_max,
             self.options.identify_timeout_ms / 1000,
         )
-        listener = Listener(sockets, lambda: Greeting(self), self._tls, openings)
-        self._bound = listener.bound
+        listener = Listener(sockets, partial(Greeting, self), self._tls, openings, self._pass_on)
+        self._listener, self._bound = listener, listener.bound if sockets else None
         self.started.set()
         try:
             await asyncio.get_running_loop().create_future()
@@ -123,6 +130,11 @@ class Front:
                 remove_socket(self._socket_path)
             for transport in list(self._unidentified):
                 transport.abort()
+
+    def take(self, connection: socket.socket, head: bytes) -> None:
+        """Serve a connection that another process has passed on."""
+        assert self._listener is not None, "wait for `started` first"
+        self._listener.take(connection, head)
 
     def admit(self, transport: asyncio.Transport) -> bool:
         """Count a new connection. If there are too many, close the one that has been silent the
@@ -142,11 +154,11 @@ class Front:
         """The first bytes have arrived, or the connection is closed."""
         self._unidentified.leave(transport)
 
-    def hand_over(self, transport: asyncio.Transport, head: bytes) -> None:
+    def hand_over(self, transport: asyncio.Transport, head: bytes, *, is_magical: bool) -> None:
         """Pass the connection to its protocol."""
         self.forget(transport)
         self.handed_over_count += 1
-        acceptor = self._magical if head.startswith(self.magic) else self._ordinary
+        acceptor = self._magical if is_magical else self._ordinary
         try:
             transport.set_protocol(acceptor(transport, head))
         except Exception as error:
@@ -157,9 +169,9 @@ class Front:
 class Greeting(asyncio.Protocol):
     """A connection whose first bytes have not arrived."""
 
-    def __init__(self, front: Front) -> None:
+    def __init__(self, front: Front, head: bytes) -> None:
         self._front = front
-        self._head = b""
+        self._head = head
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -167,6 +179,9 @@ class Greeting(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         if not self._front.admit(self._transport):
             self._transport.abort()
+            return
+        if self._head:  # Another process has served it as an ordinary one.
+            self._front.hand_over(self._transport, self._head, is_magical=False)
             return
         timeout_s = self._front.options.identify_timeout_ms / 1000
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._transport.abort)
@@ -180,7 +195,8 @@ class Greeting(asyncio.Protocol):
         ):
             return
         self._timer.cancel()
-        self._front.hand_over(self._transport, self._head)
+        is_magical = self._head.startswith(self._front.magic)
+        self._front.hand_over(self._transport, self._head, is_magical=is_magical)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:

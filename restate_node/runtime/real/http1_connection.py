@@ -32,6 +32,7 @@ from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.real.asgi import AsgiApplication, ErrorAnswer
 from restate_node.runtime.real.http1_exchange import Http1Exchange
 from restate_node.runtime.real.http1_requests import END, BadRequest, RequestHead, RequestReader
+from restate_node.runtime.real.listener import PassOn
 
 LINGER_S: Final = 5.0
 PIPELINED_MAX: Final = 64
@@ -51,6 +52,7 @@ class Http1Clients:
     """If all places are taken by connections with requests, the server accepts others, too, and
     closes them after their response.
     """
+    pass_on: PassOn | None = None
     tasks: set[asyncio.Task[None]] = field(default_factory=set[asyncio.Task[None]])
     stopping: bool = False
     _date: tuple[int, bytes] = (0, b"")
@@ -88,6 +90,7 @@ class Http1Connection(asyncio.Protocol):
 
     transport: asyncio.Transport
     scope: dict[str, Any]
+    _socket: int
 
     def __init__(self, clients: Http1Clients) -> None:
         self._clients = clients
@@ -116,6 +119,7 @@ class Http1Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports have the methods but not the base class.
         self.transport = cast("asyncio.Transport", transport)
+        self._socket = transport.get_extra_info("socket").fileno()
         if (longest_idle := self._clients.connections.take(self)) is not None:
             longest_idle.hang_up()
         self.scope = {
@@ -130,6 +134,9 @@ class Http1Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._lingering:
+            return
+        if (pass_on := self._clients.pass_on) and self._may_move() and pass_on(self._socket, data):
+            self.transport.close()
             return
         for event in self._reader.feed(data):
             if isinstance(event, RequestHead):
@@ -198,6 +205,15 @@ class Http1Connection(asyncio.Protocol):
         if self._current is None:
             self._hand_over(None)
             self.transport.close()
+
+    def _may_move(self) -> bool:
+        """Whether the socket alone holds the state of the connection: in plaintext, between a
+        complete response and the next request.
+        """
+        is_idle = self._idle_until_s is not None and not self._has_begun
+        is_plain = self.scope["scheme"] == "http"
+        has_answered = self._incoming is not None and not self.transport.get_write_buffer_size()
+        return is_idle and is_plain and has_answered
 
     def _enqueue(self, item: Http1Exchange | BadRequest) -> None:
         if self._current is None:

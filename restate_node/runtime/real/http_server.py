@@ -34,6 +34,8 @@ from restate_node.runtime.real.front_address import ListenAddress
 from restate_node.runtime.real.http1_connection import Http1Clients
 from restate_node.runtime.real.hypercorn_connection import Patience
 from restate_node.runtime.real.hypercorn_connections import HypercornConnections, HypercornOptions
+from restate_node.runtime.real.listener import PassOn
+from restate_node.runtime.real.request_count import RequestCount
 from restate_node.runtime.real.tls import TlsPort
 
 HTTP2_PREFACE = b"PRI "
@@ -98,6 +100,15 @@ class Traffic:
     requests_refused: int
 
 
+@dataclass(frozen=True, slots=True)
+class PortSharing:
+    """How a server shares its port with those of other processes."""
+
+    requests: RequestCount
+    pass_on: PassOn | None = None
+    """Gets each new connection, and each plaintext one of HTTP/1.x before a further request."""
+
+
 class HttpServer:
     """Serves one application on a port."""
 
@@ -106,25 +117,28 @@ class HttpServer:
         name: str,
         application: AsgiApplication,
         error_answer: ErrorAnswer,
-        address: ListenAddress,
+        address: ListenAddress | None,
         socket_path: Path | None = None,
         options: HttpServerOptions | None = None,
         on_drained: Callable[[], None] = lambda: None,
         tls: TlsPort | None = None,
+        sharing: PortSharing | None = None,
     ) -> None:
         """The server calls `on_drained` when it stops, so that the application answers waiting
-        clients.
+        clients. Without an `address`, connections come only through `take`.
         """
         options = options or HttpServerOptions()
+        sharing = sharing or PortSharing(RequestCount())
         self._options = options
         self._on_drained = on_drained
-        bounded = self._bounded = _Bounded(application, error_answer, options)
+        bounded = self._bounded = _Bounded(application, error_answer, options, sharing.requests)
         self._http1 = Http1Clients(
             bounded,
             error_answer,
             options.keep_alive_ms / 1000,
             options.head_timeout_ms / 1000,
             ConnectionPlaces(options.http1_connections_max),
+            sharing.pass_on,
         )
         self._http2 = HypercornConnections(
             name,
@@ -153,7 +167,9 @@ class HttpServer:
             magic=HTTP2_PREFACE,
             socket_path=socket_path,
             tls=tls,
+            pass_on=sharing.pass_on,
         )
+        self.take = self._front.take
 
     @property
     def started(self) -> asyncio.Event:
@@ -186,16 +202,20 @@ class _Bounded:
     """
 
     def __init__(
-        self, application: AsgiApplication, error_answer: ErrorAnswer, options: HttpServerOptions
+        self,
+        application: AsgiApplication,
+        error_answer: ErrorAnswer,
+        options: HttpServerOptions,
+        requests: RequestCount,
     ) -> None:
         self._application = application
         self._error_answer = error_answer
         self._options = options
-        self._running = 0
+        self._requests = requests
         self.refused_count = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if self._running >= self._options.requests_max:
+        if not self._requests.enter(self._options.requests_max):
             self.refused_count += 1
             text = f"more than {self._options.requests_max} requests at once: try again later"
             headers, body = self._error_answer(503, text)
@@ -203,11 +223,10 @@ class _Bounded:
             await send({"type": "http.response.start", "status": 503, "headers": headers})
             await send({"type": "http.response.body", "body": body})
             return
-        self._running += 1
         try:
             await self._application(scope, receive, send)
         finally:
-            self._running -= 1
+            self._requests.leave()
 
     async def serve(
         self, scope: Scope, receive: Receive, send: Send, abort: Callable[[], None]

@@ -19,7 +19,8 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import Final, TypeAlias
 
 import structlog
 
@@ -42,6 +43,11 @@ KEEP_ALIVE_TIMEOUT_MS: Final = 540_000
 WARNING_INTERVAL_S: Final = 60.0
 UNREAD_BYTES_MAX: Final = 64 * 1024
 
+PassOn: TypeAlias = Callable[[int, bytes], bool]
+"""Offers a connection to another process: its file descriptor, and the plaintext that was already
+read of the next request. If it returns True, the caller closes its own descriptor.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Openings:
@@ -59,16 +65,18 @@ class Listener:
     def __init__(
         self,
         sockets: list[socket.socket],
-        protocol: Callable[[], asyncio.BaseProtocol],
+        protocol: Callable[[bytes], asyncio.BaseProtocol],
         tls: TlsPort | None = None,
         openings: Openings | None = None,
+        pass_on: PassOn | None = None,
     ) -> None:
         """Takes over the listening `sockets`, see `listen`, and begins to accept. `tls` is for
-        those with an IP address.
+        those with an IP address. `protocol` gets the bytes that another process has read.
         """
         self._sockets = sockets
         self._protocol = protocol
         self._tls = tls
+        self._pass_on = pass_on
         openings = openings or Openings()
         self._timeout_s = openings.timeout_s
         self._opening = ConnectionPlaces[asyncio.Task[None]](openings.count_max)
@@ -82,6 +90,14 @@ class Listener:
         """The first address, with the port that the system chose."""
         host, port = self._sockets[0].getsockname()[:2]
         return ListenAddress(host, port)
+
+    def take(self, connection: socket.socket, head: bytes) -> None:
+        """Serve an accepted connection, from which `head` was read in plaintext."""
+        connection.setblocking(False)
+        opening = self._loop.create_task(self._open(connection, head))
+        if (silent := self._opening.take(opening)) is not None:
+            silent.cancel()
+        opening.add_done_callback(self._opening.leave)
 
     def close(self) -> None:
         """Stop accepting connections. Accepted ones stay open, except those that have not begun
@@ -108,16 +124,15 @@ class Listener:
                 if error.errno in OUT_OF_ROOM:
                     self._wait_a_little(error)
                 return
-            connection.setblocking(False)
-            opening = self._loop.create_task(self._open(connection))
-            if (silent := self._opening.take(opening)) is not None:
-                silent.cancel()
-            opening.add_done_callback(self._opening.leave)
+            if self._pass_on is not None and self._pass_on(connection.fileno(), b""):
+                connection.close()
+            else:
+                self.take(connection, b"")
 
-    async def _open(self, connection: socket.socket) -> None:
+    async def _open(self, connection: socket.socket, head: bytes) -> None:
         try:
-            if self._tls is None or connection.family == socket.AF_UNIX:
-                await self._loop.connect_accepted_socket(self._protocol, connection)
+            if head or self._tls is None or connection.family == socket.AF_UNIX:
+                await self._loop.connect_accepted_socket(partial(self._protocol, head), connection)
             else:
                 await self._secure(connection, self._tls)
         except asyncio.CancelledError:
@@ -135,7 +150,7 @@ class Listener:
             context = await tls.context_for(connection)
         limit_s = self._timeout_s if context is not None else None
         await self._loop.connect_accepted_socket(
-            self._protocol, connection, ssl=context, ssl_handshake_timeout=limit_s
+            partial(self._protocol, b""), connection, ssl=context, ssl_handshake_timeout=limit_s
         )
 
     def _refuse_plaintext(self, connection: socket.socket) -> None:
@@ -146,7 +161,8 @@ class Listener:
             if self._loop.time() - self._warned_s > WARNING_INTERVAL_S:
                 self._warned_s = self._loop.time()
                 text = "plaintext refused: this port requires TLS"
-                logger.warning(text, address=str(self.bound), client=client)
+                address = ListenAddress(*connection.getsockname()[:2])
+                logger.warning(text, address=str(address), client=client)
             connection.recv(UNREAD_BYTES_MAX)  # or the answer would be lost with a reset
             connection.send(self._tls.plaintext_answer)
 

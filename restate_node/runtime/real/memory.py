@@ -9,7 +9,7 @@ It also makes a heap for each thread, up to eight for each processor. Each heap 
 addresses, which count against `ulimit -v`, and keeps what its thread has freed. Threads of queries
 and databases come and go, and mostly wait for each other, so two heaps do.
 
-Called by `node.process`.
+Called by `node.process_setup`.
 """
 
 from __future__ import annotations

@@ -5,16 +5,15 @@ container, a systemd unit) and the limits of the process allow.
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-OWN_GROUPS: Final = Path("/proc/self/cgroup")
-GROUPS: Final = Path("/sys/fs/cgroup")
+from restate_node.runtime.real.control_groups import GROUPS, OWN_GROUPS, read_groups, read_or_empty
+
 LIMIT_FILES: Final = (("", "memory.max"), ("", "memory.high"), ("memory", "memory.limit_in_bytes"))
-"""Controller and file. Version 2 of control groups has one tree, whose controller has no name."""
+"""Controller and file."""
 UNKNOWN_BYTES: Final = 4 * 1024**3
 """The assumed memory if the system does not report it."""
 
@@ -31,12 +30,9 @@ def free_memory_bytes() -> int:
 
 def control_group_limits(own_groups: Path = OWN_GROUPS, groups: Path = GROUPS) -> Iterator[int]:
     """The limits of the group of this process, and of all groups above it."""
-    own = dict(re.findall(r"^\d+:([^:\n]*):/(.*)$", _text(own_groups), re.MULTILINE))
     for controller, name in LIMIT_FILES:
-        group = Path(own.get(controller, ""))
-        for directory in (group, *group.parents):
-            if (limit := _text(groups / controller / directory / name).strip()).isdecimal():
-                yield int(limit)
+        limits = read_groups(controller, name, own_groups, groups)
+        yield from (int(limit) for limit in limits if limit.isdecimal())
 
 
 def resident_bytes() -> int:
@@ -61,16 +57,8 @@ def _address_space_bytes() -> int | None:
     return None if limit == resource.RLIM_INFINITY else limit
 
 
-def _text(path: Path) -> str:
-    """The content of a file; empty if it does not exist."""
-    try:
-        return os.fsdecode(path.read_bytes())
-    except OSError:
-        return ""
-
-
 def _status(name: str) -> int:
     """A line of /proc/self/status in bytes; 0 where there is none."""
-    text = _text(Path("/proc/self/status"))
+    text = read_or_empty(Path("/proc/self/status"))
     line = next((line for line in text.splitlines() if line.startswith(f"{name}:")), "0 0")
     return int(line.split()[1]) * 1024

@@ -6,7 +6,6 @@ from typing import Final
 
 from restate_node.sim.workloads import (
     chain_watch,
-    invocations,
     limits,
     log_appends,
     log_reads,
@@ -34,7 +33,6 @@ CLIENTS: Final[tuple[Client, ...]] = (
 
 INVOKING: Final[tuple[Client, ...]] = (
     registration.run,
-    invocations.run,
     meddling.run,
     limits.run,
     register_patches.run,

@@ -1,0 +1,104 @@
+"""Builds the application and the HTTP server of the ingress, in any process of a node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from restate_node.node.ingress.parts import IngressParts
+from restate_node.protocol.cluster_format import FormatNow
+from restate_node.protocol.log.record_limit import RecordLimit
+from restate_node.roles.http_ingress.answers import error_answer
+from restate_node.roles.http_ingress.application import Ingress
+from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
+from restate_node.roles.http_ingress.request_spans import RequestSpans
+from restate_node.roles.http_ingress.submission import InvocationClient
+from restate_node.runtime.meters import Readings
+from restate_node.runtime.real.front_address import ListenAddress
+from restate_node.runtime.real.http_server import (
+    HttpServer,
+    HttpServerOptions,
+    PortSharing,
+    options_within,
+)
+from restate_node.runtime.real.open_files import open_files_max
+from restate_node.runtime.real.tls import TlsPort
+from restate_node.types import metrics
+
+RECORD_OVERHEAD_BYTES: Final = 256 * 1024
+"""The space in a record for the parts of an invocation besides its argument, mostly headers."""
+
+
+def ingress_api(parts: IngressParts) -> Ingress:
+    """The ASGI application."""
+    options, rng = parts.options, parts.rng
+    cluster_format = FormatNow(lambda: parts.cache.nodes.value)
+    record_limit = RecordLimit(options.bifrost.record_size_limit_bytes, cluster_format)
+    concurrency_limit = options.worker.invoker.concurrent_invocations_limit
+
+    def body_bytes_max() -> int:
+        """A body travels in one record, beside the headers that came with it."""
+        room_bytes = record_limit.bytes_max - RECORD_OVERHEAD_BYTES
+        return max(0, min(options.ingress.request_size_limit_bytes, room_bytes))
+
+    ingestion = IngestionContext(
+        options=options.ingress.ingestion_api,
+        metadata=parts.cache,
+        handler_defaults=parts.handler_defaults,
+        calls=parts.calls,
+        memory=parts.memory,
+        clock=parts.clock,
+        rng=rng,
+        cluster_format=cluster_format,
+        message_bytes_max=body_bytes_max,
+        no_room=parts.no_room,
+    )
+    return Ingress(
+        parts.cache.schema,
+        InvocationClient(parts.calls, parts.clock, rng, cluster_format, concurrency_limit),
+        parts.handler_defaults,
+        body_bytes_max,
+        parts.memory,
+        parts.no_room,
+        meters=parts.meters,
+        ingestion=IngestionService(ingestion),
+        spans=None if parts.tracer is None else RequestSpans(parts.tracer, rng, cluster_format),
+    )
+
+
+def ingress_server(
+    parts: IngressParts,
+    address: ListenAddress | None,
+    socket_path: Path | None = None,
+    tls: TlsPort | None = None,
+    sharing: PortSharing | None = None,
+) -> HttpServer:
+    """The server, with the arguments of `HttpServer`."""
+    ingress, options = ingress_api(parts), parts.options.ingress
+    limits = HttpServerOptions(
+        requests_max=options.concurrent_api_requests_limit,
+        http2_streams_max=options.http2_max_concurrent_streams,
+        keep_alive_ms=options.keep_alive_timeout_ms,
+        ping_interval_ms=options.ping_interval_ms,
+        ping_timeout_ms=options.ping_timeout_ms,
+    )
+    server = HttpServer(
+        "ingress",
+        ingress,
+        error_answer,
+        address,
+        socket_path,
+        options_within(open_files_max(), limits),
+        on_drained=ingress.stop_waiting,
+        tls=tls,
+        sharing=sharing,
+    )
+    parts.meters.readers.append(lambda: _read_traffic(server))
+    return server
+
+
+def _read_traffic(server: HttpServer) -> Readings:
+    traffic = server.traffic()
+    yield metrics.INGRESS_CONNECTIONS_OPENED, traffic.connections_opened
+    yield metrics.INGRESS_CONNECTIONS_CLOSED, traffic.connections_closed
+    yield (metrics.INGRESS_REQUESTS, "rate-limited"), traffic.requests_refused

@@ -1,0 +1,97 @@
+"""The setup that the main process of a node and its ingress processes have in common."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from functools import partial
+from typing import Final
+
+import structlog
+
+from restate_node.node.port_security import PortSecurity
+from restate_node.protocol.memory_shares import MemoryShares
+from restate_node.runtime.meters import Meters, Readings
+from restate_node.runtime.real.data_plane import DataPlane, DataPlaneOptions
+from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
+from restate_node.runtime.real.memory import return_unused, reuse_large_blocks, share_heaps
+from restate_node.runtime.real.memory_limit import resident_bytes
+from restate_node.runtime.real.open_files import raise_open_files
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.tracing import Tracer
+from restate_node.types import metrics
+from restate_node.types.options import NodeOptions
+
+logger = structlog.get_logger("restate_node.node.process")
+"""Operators name this module in `log-filter` to see short stalls."""
+
+STALL_FRAMES_MAX: Final = 4
+STALL_WARNED_MS: Final = 1000
+"""Other nodes treat a node as dead that is silent for this long. Shorter stalls are debug lines,
+because every busy machine has them. So are stalls during the start.
+"""
+FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
+
+
+def prepare_process(memory_bytes: int) -> None:
+    """Set up the heap and the limit of open files, before any thread starts."""
+    share_heaps()
+    reuse_large_blocks(MemoryShares.of(memory_bytes).free_heap)
+    raise_open_files()
+
+
+def open_data_plane(options: NodeOptions, security: PortSecurity) -> DataPlane:
+    """The transport to other nodes."""
+    networking = options.networking
+    limits = DataPlaneOptions(
+        connect_timeout_ms=networking.connect_timeout_ms,
+        keep_alive_interval_ms=networking.keep_alive_interval_ms,
+        keep_alive_timeout_ms=networking.keep_alive_timeout_ms,
+    )
+    return DataPlane(limits, security.calls())
+
+
+def open_tracer(options: NodeOptions) -> Tracer | None:
+    """A mistake here does not stop the node: release 0.1.0 started with any of these values."""
+    try:
+        if options.tracing.receiver() is None:
+            return None
+        from restate_node.runtime.real.tracing.tracer import OtlpTracer
+
+        return OtlpTracer(options.tracing, f"{options.cluster_name}/{options.node_name}")
+    except Exception as error:  # the SDK rejects its variables with exceptions of several kinds
+        logger.warning("tracing is off", reason=str(error))
+        return None
+
+
+def watch_process(
+    tasks: TaskCenter,
+    meters: Meters,
+    security: PortSecurity,
+    memory_bytes: int,
+    serving: asyncio.Event,
+) -> LoopWatchdog:
+    """Start to watch the event loop, the memory and the certificates."""
+    watchdog = LoopWatchdog(partial(_report_stall, serving))
+    watchdog.start()
+    meters.readers.append(partial(_read_process, watchdog))
+    tasks.spawn(TaskKind.BACKGROUND, "unused memory", return_unused(memory_bytes // 2))
+    if security.certificates is not None:
+        tasks.spawn(TaskKind.BACKGROUND, "certificates", security.certificates.refresh())
+    return watchdog
+
+
+def _read_process(watchdog: LoopWatchdog) -> Readings:
+    if resident := resident_bytes():
+        yield metrics.RESIDENT_MEMORY, resident
+    for cause, stalls in watchdog.stalls.items():
+        yield (metrics.LOOP_STALLS, cause.value), stalls
+
+
+def _report_stall(serving: asyncio.Event, stall: LoopStall) -> None:
+    """One line with the innermost calls of the stack, the last one first."""
+    calls = [f"{file}:{line} {name}" for file, line, name in FRAME.findall(stall.stack)]
+    where = {"where": " < ".join(calls[: -STALL_FRAMES_MAX - 1 : -1])} if calls else {}
+    is_noticed = serving.is_set() and stall.late_ms >= STALL_WARNED_MS
+    log = logger.warning if is_noticed else logger.debug
+    log("event loop was blocked", late_ms=round(stall.late_ms), by=stall.cause.value, **where)

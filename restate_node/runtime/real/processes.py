@@ -1,0 +1,123 @@
+"""`Processes` of Linux. Each child is a new interpreter that runs one module.
+
+    standard input of the child:  its inheritance, then a `SocketChannel` in both directions
+
+The settings travel there, because they contain secrets and other users can read command lines. A
+fork would start sooner, but the threads of RocksDB do not survive it.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import socket
+import subprocess
+import sys
+from dataclasses import dataclass
+from typing import Any, Final
+
+from structlog.contextvars import bind_contextvars, get_contextvars
+
+from restate_node.runtime.real.data_plane import DataPlane
+from restate_node.runtime.real.request_count import RequestCount, create_slots
+from restate_node.runtime.real.socket_channel import SocketChannel, TakeClient
+from restate_node.runtime.real.threads import finish_in_thread
+from restate_node.runtime.waiters import wait_at_most
+
+PARENT_ADDRESS: Final = "the main process"
+STOP_TIMEOUT_S: Final = 2.5
+_INHERITANCE_BYTES_MAX: Final = 1024 * 1024
+
+
+class RealProcesses:
+    """The children of this process."""
+
+    def __init__(self, module: str, settings: object, count: int, data_plane: DataPlane) -> None:
+        """`module` runs as `__main__`, and gets `settings` from `Inheritance.receive`."""
+        self.count = count
+        self._module = module
+        self._settings = settings
+        self._data_plane = data_plane
+        self._slots = create_slots(1 + count)
+        self.requests = RequestCount(self._slots)
+        self.channels: dict[int, SocketChannel] = {}
+        """The channel to the newest child with each number."""
+
+    def start(self, number: int, seed: int) -> _RealChild:
+        """See `Processes.start`."""
+        log_context = get_contextvars() | {"process": number}
+        near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with near, far:
+            near.send(pickle.dumps((self._settings, number, seed, self._slots, log_context)))
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-m", self._module],
+                stdin=far.fileno(),
+                pass_fds=[self._slots],
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+            )
+            channel = self.channels[number] = SocketChannel(socket.socket(fileno=near.detach()))
+        child = _RealChild(number, process, channel, self._data_plane, self.requests)
+        self._data_plane.add_neighbour(child.address, channel.connect)
+        return child
+
+
+@dataclass(frozen=True, slots=True)
+class _RealChild:
+    """See `ChildProcess`."""
+
+    number: int
+    process: subprocess.Popen[bytes]
+    channel: SocketChannel
+    data_plane: DataPlane
+    requests: RequestCount
+
+    @property
+    def address(self) -> str:
+        return f"process {self.number}"
+
+    async def run(self) -> str:
+        try:
+            await self.channel.serve(self.data_plane)
+        finally:
+            await self._stop()
+        code = self.process.returncode
+        return f"signal {-code}" if code < 0 else f"exit code {code}"
+
+    def kill(self) -> None:
+        self.process.kill()
+
+    async def _stop(self) -> None:
+        try:
+            self.process.terminate()
+            await wait_at_most(STOP_TIMEOUT_S, self.channel.serve(self.data_plane))
+        finally:
+            self.kill()
+            self.channel.close()
+            await finish_in_thread(self.process.wait)
+            self.requests.forget(self.number)
+
+
+@dataclass(frozen=True, slots=True)
+class Inheritance:
+    """What a child gets from its parent."""
+
+    settings: Any
+    seed: int
+    requests: RequestCount
+    channel: SocketChannel
+
+    @classmethod
+    def receive(cls) -> Inheritance:
+        """Call it once, at the start of the child. Log lines then have the parent's context."""
+        end = socket.socket(fileno=os.dup(sys.stdin.fileno()))
+        settings, number, seed, slots, log_context = pickle.loads(end.recv(_INHERITANCE_BYTES_MAX))
+        bind_contextvars(**log_context)
+        return cls(settings, seed, RequestCount(slots, number), SocketChannel(end))
+
+    async def serve(self, data_plane: DataPlane, take_client: TakeClient | None = None) -> None:
+        """Connect the data plane to the parent's. When the parent ends, end this process at once,
+        so that its clients turn to other nodes.
+        """
+        data_plane.add_neighbour(PARENT_ADDRESS, self.channel.connect)
+        await self.channel.serve(data_plane, take_client)
+        os._exit(1)

@@ -1,0 +1,58 @@
+"""The number of requests in progress on a port, in all processes that serve it.
+
+Each process writes one slot of shared memory and reads all. There is no lock, so processes that
+admit requests in the same microsecond can exceed a limit by one each.
+"""
+
+from __future__ import annotations
+
+import math
+import mmap
+import os
+from time import monotonic
+from typing import Final
+
+BUSY_REQUESTS: Final = 8
+"""With fewer, one process answers sooner than two, because no request changes the process."""
+BUSY_S: Final = 1.0
+_SLOT_BYTES: Final = 8
+
+
+def create_slots(count: int) -> int:
+    """Create the memory for so many processes, and return its file descriptor. Linux only."""
+    descriptor = os.memfd_create("request counts")
+    os.ftruncate(descriptor, count * _SLOT_BYTES)
+    return descriptor
+
+
+class RequestCount:
+    """The count, as one process sees it."""
+
+    def __init__(self, slots: int | None = None, process: int = 0) -> None:
+        """`slots` comes from `create_slots`. Without it, the port has one process."""
+        self._slots = [0] if slots is None else memoryview(mmap.mmap(slots, 0)).cast("q")
+        self._process = process
+        self._busy_until_s = -math.inf
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether many requests are in progress, or were a moment ago."""
+        return sum(self._slots) >= BUSY_REQUESTS or monotonic() < self._busy_until_s
+
+    def enter(self, requests_max: int) -> bool:
+        """Count a request, unless the limit is reached."""
+        requests = sum(self._slots)
+        if requests >= BUSY_REQUESTS:
+            self._busy_until_s = monotonic() + BUSY_S
+        if requests >= requests_max:
+            return False
+        self._slots[self._process] += 1
+        return True
+
+    def leave(self) -> None:
+        """A request that was counted has ended."""
+        self._slots[self._process] -= 1
+
+    def forget(self, process: int) -> None:
+        """A process has ended, and its requests with it."""
+        self._slots[process] = 0
