@@ -1,6 +1,9 @@
 """`python -m benchmarks.growth`: whether costs grow with what a node keeps.
 
 Each figure is measured at two sizes. The exponent is that of cost ~ size: 0 is flat, 1 is linear.
+
+An exponent of 0.05 is 12 % at ten times the size, and the speed of a shared machine varies by more.
+So the nodes of both sizes run side by side, and get their calls in short, alternating rounds.
 """
 
 from __future__ import annotations
@@ -11,10 +14,11 @@ import json
 import math
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 from time import perf_counter
 from typing import Final
 
@@ -40,8 +44,10 @@ from restate_node.runtime.real.loop import run
 
 CALL: Final = "processor time of a call"
 CALLERS: Final = 16
-CALLS_PER_CALLER: Final = 100
-ROUNDS: Final = 5
+CALLS_PER_CALLER: Final = 25
+WARM_UP_ROUNDS: Final = 4
+CALLS_S: Final = 30.0
+"""Two intervals of flushes, so that periodic work counts."""
 QUERY_ROUNDS: Final = 21
 _NEWEST: Final = "FROM sys_invocation ORDER BY created_at DESC LIMIT 50"
 QUERIES: Final = {
@@ -52,8 +58,9 @@ QUERIES: Final = {
     ),
 }
 
-Costs = dict[str, float]
-"""Milliseconds, by the name of the figure."""
+Costs = dict[str, tuple[float, float]]
+"""Milliseconds at both sizes, by the name of the figure."""
+StartNode = Callable[[Path, int], AbstractAsyncContextManager[LocalNodes]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,39 +80,30 @@ class Figure:
 # ---------------------------------------------------------------- cases
 
 
-async def _invocations(directory: Path, size: int) -> Costs:
-    async with _grown_node(directory, completed_invocation, size) as node:
-        costs = {name: await _query_ms(node, query) for name, query in QUERIES.items()}
-        return costs | {CALL: await _call_ms(node)}
+async def _on_nodes(
+    start: StartNode, queries: dict[str, str], directory: Path, sizes: tuple[int, int]
+) -> Costs:
+    homes = [directory / str(size) for size in sizes]
+    for home in homes:
+        home.mkdir()
+    async with start(homes[0], sizes[0]) as small, start(homes[1], sizes[1]) as large:
+        costs = {
+            name: (await _query_ms(small, query), await _query_ms(large, query))
+            for name, query in queries.items()
+        }
+        return costs | {CALL: await _calls_ms(small, large)}
 
 
-async def _state(directory: Path, size: int) -> Costs:
-    async with _grown_node(directory, state_row, size) as node:
-        return {CALL: await _call_ms(node)}
-
-
-async def _partitions(directory: Path, size: int) -> Costs:
-    async with local_nodes(directory, count=1, partitions=size) as node:
-        return {CALL: await _call_ms(node)}
-
-
-async def _queues(directory: Path, size: int) -> Costs:
-    return {
-        f"head of {name}": await head_ms(directory / name, queue, size)
-        for name, queue in QUEUES.items()
-    }
-
-
-CASES: Final[dict[str, Callable[[Path, int], Awaitable[Costs]]]] = {
-    "invocations": _invocations,
-    "state": _state,
-    "partitions": _partitions,
-    "queues": _queues,
-}
+async def _queues(directory: Path, sizes: tuple[int, int]) -> Costs:
+    costs: Costs = {}
+    for name, queue in QUEUES.items():
+        small, large = [await head_ms(directory / f"{name} {size}", queue, size) for size in sizes]
+        costs[f"head of {name}"] = small, large
+    return costs
 
 
 @asynccontextmanager
-async def _grown_node(directory: Path, history: History, size: int) -> AsyncIterator[LocalNodes]:
+async def _grown_node(history: History, directory: Path, size: int) -> AsyncIterator[LocalNodes]:
     async with local_nodes(directory, count=1) as node:
         await _query_ms(node, "SELECT count(*) FROM state")  # waits until each partition is led
         await node.stop()
@@ -115,20 +113,37 @@ async def _grown_node(directory: Path, history: History, size: int) -> AsyncIter
         yield node
 
 
-async def _call_ms(node: LocalNodes) -> float:
-    """Of the node, for calls to different objects."""
+CASES: Final[dict[str, Callable[[Path, tuple[int, int]], Awaitable[Costs]]]] = {
+    "invocations": partial(_on_nodes, partial(_grown_node, completed_invocation), QUERIES),
+    "state": partial(_on_nodes, partial(_grown_node, state_row), {}),
+    "partitions": partial(_on_nodes, lambda home, size: local_nodes(home, 1, size), {}),
+    "queues": _queues,
+}
+
+
+async def _calls_ms(small: LocalNodes, large: LocalNodes) -> tuple[float, float]:
+    """The mean of all rounds, because a median would leave flushes out."""
+    for turn in range(WARM_UP_ROUNDS):
+        await asyncio.gather(_round_ms(small, turn), _round_ms(large, turn))
+    small_ms, large_ms, due_s = list[float](), list[float](), perf_counter() + CALLS_S
+    while perf_counter() < due_s:
+        turn = len(small_ms) % WARM_UP_ROUNDS
+        small_ms.append(await _round_ms(small, turn))
+        large_ms.append(await _round_ms(large, turn))
+    return fmean(small_ms), fmean(large_ms)
+
+
+async def _round_ms(node: LocalNodes, turn: int) -> float:
+    """The node's processor time per call, for calls to different objects."""
 
     async def call(caller: int) -> None:
         with closing(Caller(node.places[0].ingress_port)) as client:
             for number in range(CALLS_PER_CALLER):
-                await _post(client, f"/{OBJECT}/{caller}-{number}/nap", b"")
+                await _post(client, f"/{OBJECT}/{turn}-{caller}-{number}/nap", b"")
 
-    rounds_s: list[float] = []
-    for _ in range(ROUNDS):
-        before_s = processor_seconds(node.process_ids)
-        await asyncio.gather(*map(call, range(CALLERS)))
-        rounds_s.append(processor_seconds(node.process_ids) - before_s)
-    return median(rounds_s) * 1000 / (CALLERS * CALLS_PER_CALLER)
+    before_s = processor_seconds(node.process_ids)
+    await asyncio.gather(*map(call, range(CALLERS)))
+    return (processor_seconds(node.process_ids) - before_s) * 1000 / (CALLERS * CALLS_PER_CALLER)
 
 
 async def _query_ms(node: LocalNodes, query: str) -> float:
@@ -156,13 +171,10 @@ async def measure(cases: Sequence[str], items: int, directory: Path) -> list[Fig
     figures: list[Figure] = []
     for case in cases:
         sizes = (PARTITIONS, 10 * PARTITIONS) if case == "partitions" else (items // 100, items)
-        costs: list[Costs] = []
-        for size in sizes:
-            print(f"{case}: {size:,}", file=sys.stderr)
-            with workplace(case, directory / f"{case}-{size}", keep=False) as home:
-                costs.append(await CASES[case](home, size))
-        small, large = costs
-        figures += [Figure(case, name, sizes, (small[name], large[name])) for name in small]
+        print(f"{case}: {sizes[0]:,} and {sizes[1]:,}", file=sys.stderr)
+        with workplace(case, directory / case, keep=False) as home:
+            costs = await CASES[case](home, sizes)
+        figures += [Figure(case, name, sizes, costs_ms) for name, costs_ms in costs.items()]
     return figures
 
 
