@@ -77,12 +77,9 @@ def plan(view: ClusterView) -> list[Decision]:
 
 def unplaceable(view: ClusterView) -> list[PartitionId]:
     """Partitions without a replica set for which there are not enough workers now."""
-    wanted = wanted_replica_sets(view)
-    return [
-        partition
-        for partition in view.partitions()
-        if partition not in wanted and not latest_set(view.epochs.get(partition))
-    ]
+    unplaced = [one for one in view.partitions() if not latest_set(view.epochs.get(one))]
+    wanted = wanted_replica_sets(view) if unplaced else {}
+    return [partition for partition in unplaced if partition not in wanted]
 
 
 def _place(
