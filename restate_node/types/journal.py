@@ -126,22 +126,19 @@ class AwaitPoint(msgspec.Struct, frozen=True, array_like=True):
     combinator: Combinator = Combinator.FIRST_COMPLETED
 
 
-@dataclass(frozen=True, slots=True)
-class CompletionId:
+class CompletionId(msgspec.Struct, frozen=True, gc=False):
     """Identifies the completion of a command."""
 
     number: int
 
 
-@dataclass(frozen=True, slots=True)
-class SignalIndex:
+class SignalIndex(msgspec.Struct, frozen=True, gc=False):
     """Identifies a built-in signal or an awakeable."""
 
     number: int
 
 
-@dataclass(frozen=True, slots=True)
-class SignalName:
+class SignalName(msgspec.Struct, frozen=True, gc=False):
     """Identifies a signal by the name that the user chose."""
 
     name: str

@@ -11,6 +11,7 @@ every SDK.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 
 from restate_node.types.attempts import MalformedMessage
 from restate_node.types.invocations import Header, Outcome, Success
@@ -38,6 +39,7 @@ from restate_node.types.journal_commands import (
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_values import (
+    fields_with_value,
     parse,
     read_failure,
     read_headers,
@@ -45,16 +47,26 @@ from restate_node.wire.service_values import (
     tag_of,
     utf8,
     whole_fields,
-    with_value,
 )
 
+_CACHED_MAX = 512
+_CACHED_BYTES_MAX = 1024
 _VALUE_OF_INPUT = tag_of(pb.InputCommandMessage.VALUE_FIELD_NUMBER)
 
 
 def meaning(entry: Entry) -> Meaning:
     """What a command asks for; raises MalformedMessage."""
     read = _READERS.get(entry.kind)
-    return _NOTHING if read is None else read(entry.payload)
+    if read is None:
+        return _NOTHING
+    is_small = len(entry.payload) <= _CACHED_BYTES_MAX
+    return _read_once(read, entry.payload) if is_small else read(entry.payload)
+
+
+@lru_cache(maxsize=_CACHED_MAX)
+def _read_once(read: Callable[[bytes], Meaning], payload: bytes) -> Meaning:
+    """A leader checks a command, proposes it, and applies it a moment later."""
+    return read(payload)
 
 
 def completions(entry: Entry) -> tuple[int, ...]:
@@ -77,10 +89,23 @@ def completions(entry: Entry) -> tuple[int, ...]:
 
 def input(argument: bytes, headers: tuple[Header, ...]) -> Entry:
     """The first entry of a journal."""
-    message = pb.InputCommandMessage()
+    fields: list[bytes] = []
     for header in headers:
-        message.headers.add(key=header.name, value=header.value)
-    return Entry(MessageType.INPUT_COMMAND, with_value(message, _VALUE_OF_INPUT, argument))
+        is_small = len(header.name) + len(header.value) <= _CACHED_BYTES_MAX
+        fields.append((_known_header if is_small else _header)(header.name, header.value))
+    payload = fields_with_value(b"".join(fields), _VALUE_OF_INPUT, argument)
+    return Entry(MessageType.INPUT_COMMAND, payload)
+
+
+def _header(name: str, value: str) -> bytes:
+    """One header as a field of an Input entry."""
+    message = pb.InputCommandMessage()
+    message.headers.add(key=name, value=value)
+    return message.SerializeToString()
+
+
+_known_header = lru_cache(maxsize=_CACHED_MAX)(_header)
+"""A client sends mostly the same headers with each call."""
 
 
 def argument(entry: Entry) -> tuple[bytes, tuple[Header, ...]]:

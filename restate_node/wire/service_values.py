@@ -38,9 +38,14 @@ def tag_of(field: int) -> bytes:
 
 def with_value(message: Message, tag: bytes, content: bytes) -> bytes:
     """The message, and a last field of type Value."""
+    return fields_with_value(message.SerializeToString(), tag, content)
+
+
+def fields_with_value(fields: bytes, tag: bytes, content: bytes) -> bytes:
+    """Encoded fields, and a last one of type Value."""
     head = VALUE + varint(len(content)) if content else b""
     size = varint(len(head) + len(content))
-    return b"".join((message.SerializeToString(), tag, size, head, content))
+    return b"".join((fields, tag, size, head, content))
 
 
 class SizedField(NamedTuple):

@@ -324,6 +324,14 @@ def test_input_round_trips() -> None:
     assert codec.argument(codec.input(b"", ())) == (b"", ())
 
 
+def test_an_input_has_the_bytes_that_protobuf_writes() -> None:
+    """Goal: replicas of all releases store the same entry. Method: odd and repeated headers."""
+    headers = (Header("", ""), Header("a", "ü"), Header("long", "x" * 5000), Header("a", "ü"))
+    fields = [pb.Header(key=header.name, value=header.value) for header in headers]
+    message = pb.InputCommandMessage(headers=fields, value=pb.Value(content=b"v"))
+    assert codec.input(b"v", headers).payload == message.SerializeToString()
+
+
 def test_headers_are_read_from_the_beginning_of_an_input() -> None:
     """Goal: the trace of a call is known without its argument. Method: cut the entry at each byte;
     headers that are whole are found.

@@ -58,4 +58,4 @@ class Overlay:
         for key in sorted(islice(reversed(changes), len(changes) - len(ordered))):
             insort(ordered, key)
         keys = ordered[bisect_left(ordered, start) : bisect_left(ordered, end)]
-        return {key: changes[key] for key in keys}
+        return {key: changes[key] for key in keys} if keys else {}

@@ -117,6 +117,8 @@ class _Family:
     column: ColumnFamily
     rows: Rdict
     empty: EmptyRanges = field(default_factory=EmptyRanges)
+    exhausted: tuple[bytes, bytes] | None = None
+    """The empty range behind the rows of the last scan, which its caller usually asks for next."""
 
     def close(self) -> None:
         """Drop the handles explicitly: a retained exception may still refer to this object."""
@@ -158,9 +160,12 @@ class RocksBatch:
 
     def written(self) -> None:
         """The rows are visible now: tell the families' empty ranges."""
-        if any(home.empty for home in self._families.values()):
-            for empty, key, has_row in self._changes:
-                empty.note(key, has_row=has_row)
+        has_ranges = False
+        for home in self._families.values():
+            home.exhausted = None
+            has_ranges |= bool(home.empty)
+        for empty, key, has_row in self._changes if has_ranges else ():
+            empty.note(key, has_row=has_row)
 
 
 class _BoundedIterator:
@@ -174,6 +179,9 @@ class _BoundedIterator:
         self._options = ReadOptions()
         self._options.set_iterate_upper_bound(end)
         self.rows: RdictIter | None = family.rows.iter(self._options)
+
+    def has_more(self) -> bool:
+        return self.rows is not None and self.rows.valid()
 
     def close(self) -> None:
         """Drop the iterator before what it points into; the store cannot close before that."""
@@ -253,13 +261,17 @@ class RocksStore:
         assert rows_max > 0, rows_max
         if start >= end:
             return []
-        began_s = 0.0 if reverse else thread_time()
         try:
             home = self._families[family]
+            if (start, end) == home.exhausted:
+                return []
+            began_s = 0.0 if reverse else thread_time()
             prefix, first = home.prefix, home.empty.skip(start)
             iterator = _BoundedIterator(home, prefix + first, prefix + end)
             try:
                 rows = _rows(iterator, len(prefix), rows_max, bytes_max, reverse, keys_only)
+                if rows and not reverse and not iterator.has_more():
+                    home.exhausted = rows[-1][0] + b"\x00", end
             finally:
                 iterator.close()
         except Exception as error:

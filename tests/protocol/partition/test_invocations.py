@@ -545,7 +545,7 @@ def test_restart_as_new_runs_the_same_input_again() -> None:
     book.finish(call)
     operate(book, call, Control.RESTART_AS_NEW)
     new = book.of(Operated)[-1].new_invocation
-    assert new == raw_id(7, 999)
+    assert new is not None and new == raw_id(7, 999)
     assert book.record(new).restarted_from == call
     assert book.of(RunInvocation)[-1].invocation == new
     assert book.outcome(call) == Success(b"out")

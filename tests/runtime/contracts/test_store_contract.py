@@ -54,6 +54,17 @@ async def test_families_do_not_meet(store: KeyValueStore) -> None:
     assert store.scan("metadata", b"", b"\xff" * 9, rows_max=9, reverse=True) == [(b"k", b"m")]
 
 
+async def test_a_scan_continues_behind_its_last_row(store: KeyValueStore) -> None:
+    """Goal: a page hides no row from the next one. Method: stop at each limit, and at the end."""
+    fill(store, "data", {b"a": b"1", b"b": b"2"})
+    for rows_max, bytes_max in ((1, 99), (9, 2), (9, 3)):
+        assert len(store.scan("data", b"", b"z", rows_max=rows_max, bytes_max=bytes_max)) == 1
+        assert store.scan("data", b"a\x00", b"z", rows_max=9) == [(b"b", b"2")]
+    assert store.scan("data", b"b\x00", b"z", rows_max=9) == []
+    fill(store, "data", {b"c": b"3"})
+    assert store.scan("data", b"b\x00", b"z", rows_max=9) == [(b"c", b"3")]
+
+
 SCANS = [
     (b"b", b"d", False, 9, 999, [b"b", b"c"]),
     (b"b", b"d", True, 9, 999, [b"c", b"b"]),
