@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from time import monotonic
 
@@ -56,15 +57,21 @@ def stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
 
 
 def processor_seconds(process_ids: Sequence[int]) -> float:
-    """User and system time of the processes so far; 0 for those that are gone."""
-    total = 0.0
-    for process_id in process_ids:
-        with contextlib.suppress(psutil.Error):
-            times = psutil.Process(process_id).cpu_times()
-            total += times.user + times.system
-    return total
+    """User and system time of the processes and their children so far; 0 for those that ended."""
+    return sum(_total(one, lambda process: sum(process.cpu_times()[:2])) for one in process_ids)
 
 
 def resident_bytes(process_id: int) -> int:
-    """Memory of the process that is in use now."""
-    return int(psutil.Process(process_id).memory_info().rss)
+    """Memory that the process and its children use now."""
+    return int(_total(process_id, lambda process: process.memory_info().rss))
+
+
+def _total(process_id: int, read: Callable[[psutil.Process], float]) -> float:
+    """The children of the benchmark itself are other nodes, and do not count."""
+    total = 0.0
+    with contextlib.suppress(psutil.Error):
+        process = psutil.Process(process_id)
+        children = [] if process_id == os.getpid() else process.children(recursive=True)
+        for member in (process, *children):
+            total += read(member)
+    return total
