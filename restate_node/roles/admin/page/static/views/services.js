@@ -75,7 +75,7 @@ export function servicesView() {
   return { title: "Services", load, render };
 }
 
-/** A user who has just registered a fix lands here, and may have one more step to do. */
+/** Users come here after they register a fix. Stuck invocations may need one more step. */
 function stuckNotice({ status, amount }) {
   const [filter, text] =
     status === "paused"
