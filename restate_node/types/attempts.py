@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum, StrEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -67,7 +67,7 @@ class MessageTooLarge(MalformedMessage):
     """A message whose header announces more bytes than allowed. Its payload was not stored."""
 
 
-class ServiceFrame(NamedTuple):
+class ServiceFrame(msgspec.Struct, frozen=True, gc=False):
     """A message with its header. `kind` is a `types.journal.MessageType` or a custom command."""
 
     kind: int

@@ -9,7 +9,7 @@ stored, so that a service cannot fill the memory of a node with a single wrong l
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from restate_node.types.attempts import MalformedMessage, MessageTooLarge, ServiceFrame
@@ -24,9 +24,8 @@ def encode_head(kind: int, payload_bytes: int, flags: int = 0) -> bytes:
     return _HEADER.pack(kind, flags, payload_bytes)
 
 
-def decode_head(stream: bytes | bytearray, position: int) -> tuple[int, int, int]:
-    """Type, flags and length of the frame that begins there."""
-    return _HEADER.unpack_from(stream, position)
+decode_head: Final[Callable[[bytes | bytearray, int], tuple[int, int, int]]] = _HEADER.unpack_from
+"""Type, flags and length of the frame that begins at a position."""
 
 
 def encode_frame(kind: int, payload: bytes, flags: int = 0) -> bytes:
@@ -63,7 +62,7 @@ class FrameDecoder:
             self._pending.clear()
         start, self._needed_bytes = 0, HEADER_BYTES
         while (payload_start := start + HEADER_BYTES) <= len(data):
-            kind, flags, length = _HEADER.unpack_from(data, start)
+            kind, flags, length = decode_head(data, start)
             if length > self._message_bytes_max:
                 self._is_broken = True
                 raise MessageTooLarge(

@@ -30,7 +30,7 @@ def test_the_header_is_that_of_the_protocol() -> None:
 @given(FRAMES, st.lists(st.integers(0, 400)))
 def test_a_stream_may_be_cut_anywhere(frames: list[ServiceFrame], cuts: list[int]) -> None:
     """Goal: pieces do not matter. How: cut the same bytes at drawn places."""
-    stream = b"".join(encode_frame(kind, payload, flags) for kind, flags, payload in frames)
+    stream = b"".join(encode_frame(frame.kind, frame.payload, frame.flags) for frame in frames)
     places = sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})
     decoder, found = FrameDecoder(40), list[ServiceFrame]()
     for start, end in pairwise(places):

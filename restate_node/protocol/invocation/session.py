@@ -171,11 +171,11 @@ class Session:
         batch, last = EntriesProposed([], []), None
         try:
             for frame in self._reader.receive(data):
-                last = self._take(frame, batch)  # an entry makes an earlier hint obsolete
-                if self.is_over:
-                    break
+                if not self.is_over:
+                    last = self._take(frame, batch)  # an entry makes an earlier hint obsolete
         except MalformedMessage as error:
-            last = self._end(AttemptFailed(violation(error)))
+            if not self.is_over:
+                last = self._end(AttemptFailed(violation(error)))
         events: list[SessionEvent] = [batch] if batch.entries else []
         if last is not None:
             events.append(last)
@@ -236,10 +236,10 @@ class Session:
     def _take(self, frame: ServiceFrame, batch: EntriesProposed) -> SessionEvent | None:
         """Add the frame's entry to the batch, or return its event."""
         kind = frame.kind
-        if is_command(kind):
-            return self._take_command(frame, batch)
         if kind == MessageType.END:
             return self._end(AttemptEnded())
+        if is_command(kind):
+            return self._take_command(frame, batch)
         if kind == MessageType.PROPOSE_RUN_COMPLETION:
             return self._take_run_proposal(frame, batch)
         if kind == MessageType.AWAITING_ON and self._version >= _AWAITING_SINCE:

@@ -32,6 +32,7 @@ def _encode_field(field: tuple[str, str]) -> bytes:
     return b"".join((b"\0", _encode_length(len(name)), name, _encode_length(len(value)), value))
 
 
+@lru_cache(maxsize=CACHED_FIELDS_MAX)
 def _encode_length(length: int) -> bytes:
     if length < 0x7F:
         return length.to_bytes()

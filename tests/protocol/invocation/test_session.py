@@ -81,7 +81,7 @@ def test_an_attempt_opens_with_start_and_journal() -> None:
     sent = frames(b"".join(Session(replace(BEGIN, journal=journal), service_control).opening()))
     assert sent[0].kind == T.START
     assert pb.StartMessage.FromString(sent[0].payload).known_entries == 3
-    assert [Entry(kind, payload) for kind, _, payload in sent[1:]] == journal
+    assert [Entry(one.kind, one.payload) for one in sent[1:]] == journal
 
 
 def test_a_large_journal_is_sent_in_pieces() -> None:
@@ -380,3 +380,9 @@ def test_own_steps_are_found_in_trees(awaited: pb.Future, is_too_soon: bool) -> 
     opened.opening()
     [event] = opened.receive(frame(T.SUSPENSION, pb.SuspensionMessage(awaiting_on=awaited)))
     assert isinstance(event, AttemptFailed) is is_too_soon
+
+
+def test_a_violation_after_the_end_changes_nothing() -> None:
+    """Goal: the first end counts. Method: a message above the limit follows in the same bytes."""
+    data = encode_frame(T.END, b"") + encode_frame(T.OUTPUT_COMMAND, bytes(2000))
+    assert session().receive(data) == [AttemptEnded()]

@@ -90,7 +90,9 @@ def test_keys_are_told_in_a_form_that_headers_can_hold() -> None:
 )
 def test_what_is_a_conversation(head: ResponseHead, is_conversation: bool) -> None:
     """Goal: only an SDK that speaks the same version is listened to."""
-    assert place().is_conversation(head) == is_conversation
+    used = place()
+    assert used.is_conversation(answer(200, V5))
+    assert used.is_conversation(head) == used.is_conversation(head) == is_conversation
 
 
 @pytest.mark.parametrize(

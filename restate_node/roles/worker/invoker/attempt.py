@@ -107,6 +107,21 @@ def _payload_bytes(beginning: SessionBegin) -> int:
     return size_bytes + (PIECE_BYTES if has_large else 0)
 
 
+def _failure_of(error: CommandRefused | RecordTooLarge | ValueDeleted) -> AttemptFailure:
+    match error:
+        case CommandRefused():
+            return error.failure
+        case ValueDeleted():
+            return AttemptFailure(ATTEMPT_FAILED, str(error), error_code=ErrorCode.ATTEMPT_FAILED)
+        case RecordTooLarge():
+            return AttemptFailure(
+                ATTEMPT_FAILED,
+                str(error),
+                behavior=FailureBehavior.RETRY if error.is_temporary else FailureBehavior.FAIL,
+                error_code=ErrorCode.MESSAGE_TOO_LARGE,
+            )
+
+
 class Attempt:
     """One attempt of one run."""
 
@@ -142,22 +157,25 @@ class Attempt:
 
         Cancellation aborts the exchange; what was reported may be stored all the same.
         """
+        place, transport = self._place, self._context.services.transport
         try:
-            return await self._converse(head)
+            self._exchange = exchange = await transport.open(place.address, head)
+            self._sender = sender = Sender(self._context, exchange)
+            session = await self._open(sender)
+            if not place.is_bidirectional:
+                sender.finish()
+            if self._memory.size_bytes:
+                await exchange.drained()
+                self._memory.clear()
+            response = await exchange.response()
+            self.server = response.header("x-restate-server")
+            if not place.is_conversation(response):
+                return await self._refusal(response, exchange)
+            return await self._listen(session, exchange)
         except ServiceError as error:
             return self._why(error)
-        except ValueDeleted as error:
-            return AttemptFailure(ATTEMPT_FAILED, str(error), error_code=ErrorCode.ATTEMPT_FAILED)
-        except CommandRefused as error:
-            return error.failure
-        except RecordTooLarge as error:
-            behavior = FailureBehavior.RETRY if error.is_temporary else FailureBehavior.FAIL
-            return AttemptFailure(
-                ATTEMPT_FAILED,
-                str(error),
-                behavior=behavior,
-                error_code=ErrorCode.MESSAGE_TOO_LARGE,
-            )
+        except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
+            return _failure_of(error)
         finally:
             self._session = None
             if self._sender is not None:
@@ -182,23 +200,6 @@ class Attempt:
             sender.send(data)
 
     # ------------------------------------------------------------ the conversation
-
-    async def _converse(self, head: RequestHead) -> AttemptResult:
-        place = self._place
-        self._exchange = exchange = await self._context.services.transport.open(place.address, head)
-        self._sender = sender = Sender(self._context, exchange)
-        session = await self._open(sender)
-        if not place.is_bidirectional:
-            session.finish()
-            sender.finish()
-        if self._memory.size_bytes:
-            await exchange.drained()
-            self._memory.clear()
-        response = await exchange.response()
-        self.server = response.header("x-restate-server")
-        if not place.is_conversation(response):
-            return await self._refusal(response, exchange)
-        return await self._listen(session, exchange)
 
     async def _open(self, sender: Sender) -> Session:
         """Send the journal, and keep no reference to it: it may be large, and a handler may run for

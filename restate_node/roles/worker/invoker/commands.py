@@ -40,7 +40,7 @@ def check(kind: int, handler: ResolvedHandler) -> None:
     """Raises CommandRefused if this kind of handler may not use the command. Most SDKs prevent
     that, but not all languages can enforce it.
     """
-    if misuse := _misuse(kind, handler.kind):
+    if kind in _RESTRICTED and (misuse := _misuse(kind, handler.kind)):
         text = f"{handler.service}/{handler.handler} {misuse}"
         raise CommandRefused(text, ErrorCode.UNSUPPORTED_COMMAND)
 
@@ -117,3 +117,4 @@ _STATE: Final = _WRITES | {
     MessageType.GET_EAGER_STATE_COMMAND,
     MessageType.GET_EAGER_STATE_KEYS_COMMAND,
 }
+_RESTRICTED: Final = _STATE | _PROMISES

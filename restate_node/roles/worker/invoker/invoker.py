@@ -147,5 +147,5 @@ class Invoker:
         del self._running[run.invocation]
         if self._runs.get(run.invocation) is run:
             del self._runs[run.invocation]
-        if not self._closed:
+        if self._waiting and not self._closed:
             self._start_waiting()

@@ -70,6 +70,7 @@ class AttemptPlace:
         self._path = f"/invoke/{handler.service}/{handler.handler}"
         self._first_headers = ("content-type", self.content_type), ("accept", self.content_type)
         self._last_headers = tuple(deployment.additional_headers.items())
+        self._accepted: ResponseHead | None = None
 
     def head(self, invocation: RawInvocationId, key: str = "", trace: Headers = ()) -> RequestHead:
         """The request. The key lets proxies route all calls of an object to one instance; the
@@ -85,8 +86,12 @@ class AttemptPlace:
 
     def is_conversation(self, head: ResponseHead) -> bool:
         """Whether the response begins a conversation in the requested version."""
+        if head is self._accepted:  # a connection reuses the object for equal heads
+            return True
         content_type = (head.header("content-type") or "").partition(";")[0].strip()
-        return head.status == HTTPStatus.OK and content_type == self.content_type
+        if head.status == HTTPStatus.OK and content_type == self.content_type:
+            self._accepted = head
+        return head is self._accepted
 
     def refusal(self, head: ResponseHead, body: bytes, now_ms: int) -> AttemptFailure:
         """The failure for a response that does not begin a conversation; `body` is its

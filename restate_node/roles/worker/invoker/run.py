@@ -36,9 +36,7 @@ from restate_node.protocol.partition.invocation_table import (
     read_invocation,
 )
 from restate_node.protocol.partition.journal_events import last_transient_error
-from restate_node.protocol.partition.journal_table import (
-    read_journal,
-)
+from restate_node.protocol.partition.journal_table import peek_entry, read_journal
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.value_table import size_of
@@ -47,7 +45,11 @@ from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
-from restate_node.roles.worker.invoker.spans import InvocationSpans, trace_headers
+from restate_node.roles.worker.invoker.spans import (
+    HEADERS_SEARCHED_BYTES,
+    InvocationSpans,
+    trace_headers,
+)
 from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.runtime.services import Headers
 from restate_node.types.attempts import (
@@ -56,6 +58,7 @@ from restate_node.types.attempts import (
     SessionBegin,
 )
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.journal import Entry, MessageType
 from restate_node.types.large_values import Piece
 from restate_node.types.wal import (
     AttemptProgress,
@@ -107,6 +110,8 @@ class InvocationRun:
         """The record that this attempt has read, until more entries are stored."""
         self._trace: Headers | None = None
         """The trace headers. They are cached, because the input that has them may be large."""
+        self._input: Entry | None = None
+        """A small input that was read for its trace headers, until it is sent."""
         self.attempt: Attempt | None = None
         self.failures = 0
         """Attempts in a row that failed without progress."""
@@ -235,13 +240,20 @@ class InvocationRun:
         if self._span is not None:
             return self._span.placed(place)
         if self._trace is None:
-            self._trace = trace_headers(self._context.store, self.invocation)
+            beginning = peek_entry(self._context.store, self.invocation, 0, HEADERS_SEARCHED_BYTES)
+            self._trace = trace_headers(beginning)
+            if 0 < len(beginning) < HEADERS_SEARCHED_BYTES:
+                self._input = Entry(MessageType.INPUT_COMMAND, beginning)
         return self._trace
 
     def beginning(self, place: AttemptPlace) -> SessionBegin:
         """See `Run`."""
         record = self._known_record or self._record()
-        journal = read_journal(self._context.store, self.invocation, record.entries)
+        first, self._input = self._input, None
+        if first is not None and record.entries == 1:
+            journal = [first]
+        else:
+            journal = read_journal(self._context.store, self.invocation, record.entries)
         state, is_partial = self._eager_state(record, place) if place.has_state else ((), False)
         return SessionBegin(
             self.invocation,
@@ -255,8 +267,8 @@ class InvocationRun:
             record.random_seed,
             record.idempotency_key,
             place.is_bidirectional,
-            scope=record.target.scope,
-            limit_key=record.limit_key,
+            record.target.scope,
+            record.limit_key,
         )
 
     def _eager_state(

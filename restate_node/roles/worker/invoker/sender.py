@@ -35,23 +35,21 @@ class Sender:
         self.sent_at = 0.0
         """When the journal or a large value last made progress, by the time of the loop."""
 
-    async def open(self, chunks: Iterable[bytes]) -> None:
+    def open(self, chunks: Iterable[bytes]) -> Awaitable[None]:
         """Send Start and journal, in chunks of whole frames. Raises ValueDeleted."""
-        for frames in chunks:
-            await self._write_frames(frames)
-        await self._catch_up()
+        return self._catch_up(chunks)
 
     def send(self, frames: bytes) -> None:
         """Send whole frames. If they cannot be sent, the exchange is aborted."""
-        if not self._is_busy and MARK not in frames:
+        if self._is_busy:
+            self._waiting.append(frames)
+        elif MARK not in frames:
             self._exchange.send(frames)
-            return
-        self._waiting.append(frames)
-        if not self._is_busy:
+        else:
             self._is_busy = True
             kind = TaskKind.PARTITION_PROCESSOR
             self._task = self._context.tasks.spawn(
-                kind, "large value", self._send_large(), self._ended
+                kind, "large value", self._send_large(frames), self._ended
             )
 
     def finish(self) -> None:
@@ -65,11 +63,11 @@ class Sender:
         if self._task is not None:
             self._task.cancel()
 
-    async def _send_large(self) -> None:
+    async def _send_large(self, frames: bytes) -> None:
         with self._context.services.memory.share() as memory:
             await memory.hold(PIECE_BYTES)
             try:
-                await self._catch_up()
+                await self._catch_up([frames])
             except ValueDeleted:
                 self._exchange.abort()
 
@@ -77,15 +75,15 @@ class Sender:
         if task.cancelled() or task.exception() is not None:
             self._exchange.abort()
 
-    async def _catch_up(self) -> None:
-        while self._waiting:
-            await self._write_frames(self._waiting.pop(0))
+    async def _catch_up(self, chunks: Iterable[bytes]) -> None:
+        """Write the chunks, and then the frames that `send` got meanwhile."""
+        while chunks:
+            for frames in chunks:
+                await (self._write_with_values(frames) if MARK in frames else self._write(frames))
+            chunks, self._waiting = self._waiting, []
         self._is_busy = False
         if self._is_finished:
             self._exchange.finish()
-
-    def _write_frames(self, frames: bytes) -> Awaitable[None]:
-        return self._write_with_values(frames) if MARK in frames else self._write(frames)
 
     async def _write_with_values(self, frames: bytes) -> None:
         for part in frames_with_values(frames, partial(large_value_in, self._context.store)):

@@ -30,6 +30,7 @@ from restate_node.wire.service_commands import input_headers
 HEADERS_SEARCHED_BYTES: Final = 16 * 1024
 """How much of an input is searched for headers, which come first in it."""
 BEGUN_MAX: Final = 1024
+_TRACE_PARENT: Final = TRACE_HEADERS[0].encode()
 
 
 class InvocationSpans:
@@ -92,7 +93,8 @@ class InvocationSpans:
         return trace
 
     def _derive(self, invocation: RawInvocationId, record: InvocationRecord) -> InvocationTrace:
-        parent = parse_span_context(dict(trace_headers(self._store, invocation)))
+        beginning = peek_entry(self._store, invocation, 0, HEADERS_SEARCHED_BYTES)
+        parent = parse_span_context(dict(trace_headers(beginning)))
         bits = xxh3_128_intdigest(invocation, record.random_seed)
         return InvocationTrace(enter_trace(self._tracer, parent, bits), parent)
 
@@ -103,10 +105,11 @@ def _shows_attempt(record: InvocationRecord) -> bool:
     return bool(record.events or record.told) or (record.pinned is not None and not began_pinned)
 
 
-def trace_headers(store: TableReader, invocation: RawInvocationId) -> Headers:
-    """The trace headers of the caller. A node without a tracer passes them on to the service."""
-    beginning = peek_entry(store, invocation, 0, HEADERS_SEARCHED_BYTES)
-    if TRACE_HEADERS[0].encode() not in beginning:
+def trace_headers(beginning: bytes) -> Headers:
+    """The trace headers in the beginning of an input. A node without a tracer passes them on to the
+    service.
+    """
+    if _TRACE_PARENT not in beginning:
         return ()
     return tuple(
         (header.name, header.value)

@@ -53,7 +53,7 @@ class Http1Stream(ServiceStream):
     __slots__ = ("_connection", "finished", "head", "out")
 
     def __init__(self, connection: Http1Connection, head: RequestHead) -> None:
-        super().__init__(connection.peer)
+        super().__init__(connection.loop)
         self._connection = connection
         self.head = head
         self.out = Outgoing()
@@ -94,8 +94,8 @@ class Http1Connection(asyncio.Protocol):
         self.peer = peer
         self.options = options
         self._pool = pool
-        self._loop = asyncio.get_running_loop()
-        self.timeouts = Timeouts(self._loop)
+        self.loop = asyncio.get_running_loop()
+        self.timeouts = Timeouts(self.loop)
         self._transport: asyncio.Transport | None = None
         self._stream: Http1Stream | None = None
         self.room = 0
@@ -107,10 +107,13 @@ class Http1Connection(asyncio.Protocol):
         self._head_sent = self._request_sent = self._chunked = False
         self._flush_is_due = self._write_paused = False
         # Receiving.
-        self._fields: list[tuple[str, str]] = []
+        self._fields: list[tuple[bytes, bytes]] = []
+        self._last_fields: list[tuple[bytes, bytes]] = []
+        self._last_head = ResponseHead(0, (), HttpVersion.HTTP_1_1)
+        """Made of `_last_fields`. Most responses of a service have the same head."""
         self._head_bytes = 0
-        self._has_length = self._interim = self._reading_paused = False
-        """`_has_length`: the body says where it ends. `_interim`: a 1xx head, another follows."""
+        self._interim = self._reading_paused = False
+        """`_interim`: a 1xx head, another follows."""
         self._idle_timeout_s = options.idle_timeout_ms / 1000
 
     # ------------------------------------------------------------ ServiceConnection
@@ -135,10 +138,9 @@ class Http1Connection(asyncio.Protocol):
         if self._used:
             self._parser = HttpResponseParser(self)
         self._was_idle, self._used = self._used, True
-        self._opened_at = self._loop.time()
+        self._opened_at = self.loop.time()
         self._head_sent = self._request_sent = self._chunked = False
         self._fields, self._head_bytes = [], 0
-        self._has_length = False
         self._stream = Http1Stream(self, head)
         self.flush_soon()
         return self._stream
@@ -173,7 +175,7 @@ class Http1Connection(asyncio.Protocol):
     def flush_soon(self) -> None:
         if not self._flush_is_due:
             self._flush_is_due = True
-            self._loop.call_soon(self._flush)
+            self.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._flush_is_due = False
@@ -255,7 +257,7 @@ class Http1Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         stream = self._stream
-        if exc is None and stream is not None and stream.has_head and not self._has_length:
+        if exc is None and stream is not None and stream.has_head and not self._has_length():
             # The end of the connection is the end of such a body.
             stream.end_received()
         detail = "the service closed the connection" if exc is None else f"connection lost: {exc}"
@@ -264,29 +266,38 @@ class Http1Connection(asyncio.Protocol):
         else:
             self._lost(self.peer.broken(FailureCause.CLOSED, detail))
 
+    def _has_length(self) -> bool:
+        """Whether the response says where its body ends."""
+        names = {name for name, _ in self._last_head.headers}
+        return "content-length" in names or "transfer-encoding" in names
+
     def _closed_while_idle(self) -> bool:
         """Whether the service hung up before it saw the request."""
-        elapsed_s = self._loop.time() - self._opened_at
+        elapsed_s = self.loop.time() - self._opened_at
         return self._was_idle and not self._head_bytes and elapsed_s < CLOSED_WHILE_IDLE_S
 
     # ------------------------------------------------------------ callbacks of the parser
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        key = name.decode("latin-1").lower()
-        self._has_length = self._has_length or key in ("content-length", "transfer-encoding")
-        text = value.decode("latin-1")
-        self._fields.append((key, text))
-        if key == "keep-alive" and (found := KEEP_ALIVE.search(text)):
-            wait_s = max(int(found[1]) - KEEP_ALIVE_MARGIN_S, 0.0)
-            self._idle_timeout_s = min(wait_s, self._idle_timeout_s)
+        self._fields.append((name, value))
 
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
         fields, self._fields = self._fields, []
         self._interim = status < 200
         if self._stream is not None and not self._interim:
-            head = ResponseHead(status, tuple(fields), HttpVersion.HTTP_1_1)
-            self._stream.head_received(head)
+            if status != self._last_head.status or fields != self._last_fields:
+                self._read_head(status, fields)
+            self._stream.head_received(self._last_head)
+
+    def _read_head(self, status: int, fields: list[tuple[bytes, bytes]]) -> None:
+        texts = [(key.decode("latin-1").lower(), value.decode("latin-1")) for key, value in fields]
+        self._last_fields = fields
+        self._last_head = ResponseHead(status, tuple(texts), HttpVersion.HTTP_1_1)
+        for name, text in texts:
+            if name == "keep-alive" and (found := KEEP_ALIVE.search(text)):
+                wait_s = max(int(found[1]) - KEEP_ALIVE_MARGIN_S, 0.0)
+                self._idle_timeout_s = min(wait_s, self._idle_timeout_s)
 
     def on_body(self, body: bytes) -> None:
         if self._stream is not None:
@@ -294,7 +305,6 @@ class Http1Connection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         if self._interim or self._stream is None:
-            self._has_length = False
             return
         self._stream.end_received()
         self._through_perhaps()

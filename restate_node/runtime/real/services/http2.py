@@ -77,7 +77,7 @@ class Http2Stream(ServiceStream):
     )
 
     def __init__(self, connection: Http2Connection, number: int) -> None:
-        super().__init__(connection.peer)
+        super().__init__(connection.loop)
         self._connection = connection
         self.number = number
         self.out = Outgoing()
@@ -104,7 +104,10 @@ class Http2Stream(ServiceStream):
             self._connection.wants_to_send(self)
 
     def release(self) -> None:
-        self.release_within(self._connection.options.release_timeout_ms, self._connection.timeouts)
+        if self.is_open:
+            self.release_within(
+                self._connection.options.release_timeout_ms, self._connection.timeouts
+            )
 
     def abort(self) -> None:
         if not self.is_open:
@@ -133,8 +136,8 @@ class Http2Connection(asyncio.Protocol):
         self.peer = peer
         self.options = options
         self._pool = pool
-        self._loop = asyncio.get_running_loop()
-        self.timeouts = Timeouts(self._loop)
+        self.loop = asyncio.get_running_loop()
+        self.timeouts = Timeouts(self.loop)
         self._transport: asyncio.Transport | None = None
         self._client = Http2Client(options.stream_window_bytes, options.response_head_bytes_max)
         self._streams: dict[int, Http2Stream] = {}
@@ -151,13 +154,13 @@ class Http2Connection(asyncio.Protocol):
         self._flush_is_due = False
         self._write_paused = False
         self._uncredited_bytes = 0
-        self._ready: asyncio.Future[None] = self._loop.create_future()
+        self._ready: asyncio.Future[None] = self.loop.create_future()
         self._leaving = False
         """Whether the connection accepts no more streams."""
         self._farewell = ""
         """What the peer's GOAWAY said."""
         self._tick: asyncio.TimerHandle | None = None
-        self._idle_since = self._last_heard = self._loop.time()
+        self._idle_since = self._last_heard = self.loop.time()
         self._ping_sent = 0.0
 
     # ------------------------------------------------------------ ServiceConnection
@@ -187,12 +190,12 @@ class Http2Connection(asyncio.Protocol):
         number = self._client.open_stream(fields, has_no_body)
         stream = self._streams[number] = Http2Stream(self, number)
         stream.finished = has_no_body
-        # An idle connection may have died unnoticed.
-        self._ping_after_silence()
         self._opened_count += 1
         if self._opened_count >= self.options.exchanges_per_connection_max:
             self._leaving = True
-        self._flush_soon()
+        if not self._flush_is_due:
+            self._ping_after_silence()  # an idle connection may have died unnoticed
+            self._flush_soon()
         return stream
 
     def close(self, reason: str) -> None:
@@ -224,7 +227,7 @@ class Http2Connection(asyncio.Protocol):
     def _flush_soon(self) -> None:
         if not self._flush_is_due:
             self._flush_is_due = True
-            self._loop.call_soon(self._flush)
+            self.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._flush_is_due = False
@@ -245,31 +248,23 @@ class Http2Connection(asyncio.Protocol):
         if not stream.is_open:
             return 0
         out, client, number = stream.out, self._client, stream.number
-        if not out.size_bytes:
-            if stream.finished:
-                client.send_data(number, b"", last=True)
-                self._sent_all(stream)
-            return 0
         size_max = min(client.window(number), client.frame_bytes_max)
-        if size_max <= 0:
+        if size_max <= 0 < out.size_bytes:
             self._blocked[stream] = None
             return 0
-        was_high = out.size_bytes > self.options.backlog_low_bytes
+        backlog_bytes = out.size_bytes
         data = out.take(size_max)
         last = stream.finished and not out.size_bytes
-        client.send_data(number, data, last)
-        if was_high and out.size_bytes <= self.options.backlog_low_bytes:
+        if data or last:
+            client.send_data(number, data, last)
+        if backlog_bytes > self.options.backlog_low_bytes >= out.size_bytes:
             stream.wake()
-        if last:
-            self._sent_all(stream)
-        elif out.size_bytes:
+        if out.size_bytes:
             stream.is_queued = True
             self._sending.append(stream)
-        return len(data)
-
-    def _sent_all(self, stream: Http2Stream) -> None:
-        if stream.is_over:
+        elif last and stream.is_over:
             self._forget(stream)
+        return len(data)
 
     def _unblock(self) -> None:
         blocked, self._blocked = self._blocked, {}
@@ -299,7 +294,7 @@ class Http2Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._transport is None:
             return
-        self._last_heard = self._loop.time()
+        self._last_heard = self.loop.time()
         try:
             events = self._client.receive(data)
         except Http2Violation as violation:
@@ -441,10 +436,11 @@ class Http2Connection(asyncio.Protocol):
         stream.is_open = False
         self._streams.pop(stream.number, None)
         self._blocked.pop(stream, None)
-        stream.out.clear()
-        stream.wake()
+        if stream.out.size_bytes:
+            stream.out.clear()
+            stream.wake()
         if not self._streams:
-            self._idle_since = self._loop.time()
+            self._idle_since = self.loop.time()
             if self._leaving:
                 self._flush()
                 self._lost(self.peer.broken(FailureCause.CLOSED, "connection used up"))
@@ -483,11 +479,11 @@ class Http2Connection(asyncio.Protocol):
         options = self.options
         waits = (options.keep_alive_interval_ms, options.keep_alive_timeout_ms)
         wait_ms = min(*waits, options.idle_timeout_ms)
-        self._tick = self._loop.call_later(wait_ms / 1000, self._judge)
+        self._tick = self.loop.call_later(wait_ms / 1000, self._judge)
 
     def _judge(self) -> None:
         """Check that the peer is alive and that the connection is still needed."""
-        now, options = self._loop.time(), self.options
+        now, options = self.loop.time(), self.options
         if not self._streams and (now - self._idle_since) * 1000 >= options.idle_timeout_ms:
             self._lost(self.peer.broken(FailureCause.CLOSED, "connection was idle"))
             return
@@ -501,12 +497,12 @@ class Http2Connection(asyncio.Protocol):
 
     def _ping_after_silence(self) -> None:
         """Ping the peer, unless it sent something recently or a ping is pending."""
-        silent_ms = (self._loop.time() - self._last_heard) * 1000
+        silent_ms = (self.loop.time() - self._last_heard) * 1000
         if not self._ping_sent and silent_ms >= self.options.keep_alive_interval_ms:
             self._ping()
 
     def _ping(self) -> None:
-        self._ping_sent = self._loop.time()
+        self._ping_sent = self.loop.time()
         self._client.ping(PING)
         self._flush_soon()
 

@@ -118,19 +118,16 @@ class Http2Violation(Exception):
         self.code = code
 
 
-class _Stream:
+class _Stream(msgspec.Struct, gc=False):
     """The windows of a stream, and which of its sides have finished."""
 
-    __slots__ = ("ended", "finished", "has_head", "receive_window", "send_window")
-
-    def __init__(self, send_window: int, receive_window: int) -> None:
-        self.send_window = send_window
-        self.receive_window = receive_window
-        self.has_head = False
-        self.finished = False
-        """This side has sent END_STREAM."""
-        self.ended = False
-        """The peer has sent END_STREAM."""
+    send_window: int
+    receive_window: int
+    finished: bool
+    """This side has sent END_STREAM."""
+    has_head: bool = False
+    ended: bool = False
+    """The peer has sent END_STREAM."""
 
 
 class Http2Client:
@@ -181,8 +178,7 @@ class Http2Client:
     def open_stream(self, fields: Iterable[tuple[str, str]], last: bool = False) -> int:
         """Begin a request, and return its stream number. `last`: it has no body."""
         number, self._next_stream = self._next_stream, self._next_stream + 2
-        stream = _Stream(self._their_stream_window, self._stream_window)
-        self._streams[number], stream.finished = stream, last
+        self._streams[number] = _Stream(self._their_stream_window, self._stream_window, last)
         block, self._table_update = self._table_update + encode_block(fields), b""
         kind, size, ends = FrameType.HEADERS, self.frame_bytes_max, Flag.END_STREAM if last else 0
         while len(block) > size:
@@ -252,8 +248,10 @@ class Http2Client:
                 end = position + HEADER_BYTES + size
                 if end > len(data):
                     break
-                payload = data[position + HEADER_BYTES : end]
-                self._take(kind, flags, stream & STREAM_ID_MASK, payload, events)
+                if self._head_under_way is not None or not self._has_settings:
+                    self._check_order(kind)
+                if (take := _TAKES.get(kind)) is not None:
+                    take(self, flags, stream & STREAM_ID_MASK, data[end - size : end], events)
                 position = end
         except Http2Violation as violation:
             self._frame(FrameType.GOAWAY, 0, 0, _GOAWAY.pack(0, violation.code))
@@ -261,16 +259,11 @@ class Http2Client:
         self._in = data[position:]
         return events
 
-    def _take(
-        self, kind: int, flags: int, stream: int, payload: bytes, events: list[Event]
-    ) -> None:
+    def _check_order(self, kind: int) -> None:
         if not self._has_settings and kind != FrameType.SETTINGS:
             raise _violation("the first frame is not SETTINGS")
         if self._head_under_way is not None and kind != FrameType.CONTINUATION:
             raise _violation("another frame between HEADERS and CONTINUATION")
-        take = _TAKES.get(kind)
-        if take is not None:
-            take(self, flags, stream, payload, events)
 
     def _data(self, flags: int, number: int, payload: bytes, events: list[Event]) -> None:
         stream, size = self._known(number), len(payload)

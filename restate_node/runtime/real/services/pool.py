@@ -104,7 +104,8 @@ class ServicePool:
     # ------------------------------------------------------------ PoolSide
 
     def room_changed(self) -> None:
-        self._wake_next()
+        if self._line:
+            self._wake_next()
 
     def connection_closed(self, connection: ServiceConnection) -> None:
         if connection in self._connections:

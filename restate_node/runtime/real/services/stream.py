@@ -10,6 +10,7 @@ Driven by `http1` and `http2`; `pool` hands out the streams.
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -25,7 +26,6 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.runtime.timeouts import Timeouts
-from restate_node.runtime.waiters import Waiters
 
 MEBIBYTE = 1024 * 1024
 
@@ -121,15 +121,15 @@ class ServiceStream:
         "_chunks_bytes",
         "_error",
         "_head",
+        "_loop",
         "_release",
         "_waiters",
         "ended",
         "is_over",
-        "peer",
     )
 
-    def __init__(self, peer: Peer) -> None:
-        self.peer = peer
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
         self._head: ResponseHead | None = None
         self._chunks: list[bytes] = []
         self._chunks_bytes = 0
@@ -139,7 +139,7 @@ class ServiceStream:
         self.is_over = False
         """Nothing more will be received."""
         self._error: ServiceError | None = None
-        self._waiters = Waiters()
+        self._waiters: list[asyncio.Future[None]] = []
         self._release: Timeouts | None = None
         """Set by `release`: the caller does not read the rest of the response."""
 
@@ -149,7 +149,7 @@ class ServiceStream:
         while self._head is None:
             if self._error is not None:
                 raise self._error.with_traceback(None)
-            await self._waiters.wait()
+            await self._next_change()
         return self._head
 
     async def receive(self) -> bytes:
@@ -158,7 +158,7 @@ class ServiceStream:
                 raise self._error.with_traceback(None)
             if self.ended:
                 return b""
-            await self._waiters.wait()
+            await self._next_change()
         chunks, self._chunks = self._chunks, []
         taken_bytes, self._chunks_bytes = self._chunks_bytes, 0
         self._taken(taken_bytes)
@@ -166,7 +166,7 @@ class ServiceStream:
 
     async def drained(self) -> None:
         while self._must_wait():
-            await self._waiters.wait()
+            await self._next_change()
 
     def release_within(self, timeout_ms: int, timeouts: Timeouts) -> None:
         """`release` of the port; the subclass knows the limit."""
@@ -215,7 +215,7 @@ class ServiceStream:
 
     def head_received(self, head: ResponseHead) -> None:
         self._head = head
-        self._waiters.wake()
+        self.wake()
 
     def bytes_received(self, data: bytes, flow_bytes: int) -> None:
         """`flow_bytes` is what flow control counts: padding too."""
@@ -224,7 +224,7 @@ class ServiceStream:
         self._chunks_bytes += flow_bytes
         if self._release is not None:
             self._drop()
-        self._waiters.wake()
+        self.wake()
 
     def end_received(self) -> None:
         self.ended = True
@@ -240,7 +240,7 @@ class ServiceStream:
         self.is_over = True
         if self._release is not None:
             self._release.cancel(self.abort)
-        self._waiters.wake()
+        self.wake()
 
     def _drop(self) -> None:
         self._chunks.clear()
@@ -248,7 +248,14 @@ class ServiceStream:
         self._taken(dropped_bytes)
 
     def wake(self) -> None:
-        self._waiters.wake()
+        """Let all waiting callers look again."""
+        while self._waiters:
+            if not (waiter := self._waiters.pop()).done():
+                waiter.set_result(None)
+
+    def _next_change(self) -> asyncio.Future[None]:
+        self._waiters.append(waiter := self._loop.create_future())
+        return waiter
 
 
 class PoolSide(Protocol):
