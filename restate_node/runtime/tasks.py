@@ -20,7 +20,6 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from enum import Enum
-from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -95,6 +94,7 @@ class TaskCenter:
         self._tasks: dict[asyncio.Task[Any], _Started] = {}
         self._tasks_max = tasks_max
         self._started = 0
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._cause: ShutdownCause | None = None
         self._waiters = Waiters()
         self._stopping_stage = BEFORE_ALL_STAGES
@@ -105,10 +105,6 @@ class TaskCenter:
 
     def __len__(self) -> int:
         return len(self._tasks)
-
-    @cached_property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        return asyncio.get_running_loop()
 
     def spawn(
         self,
@@ -121,7 +117,8 @@ class TaskCenter:
 
         `on_done` acts like a done callback of the task, and costs less.
         """
-        task = self._loop.create_task(activity, name=name)
+        loop = self._loop = self._loop or asyncio.get_running_loop()
+        task = loop.create_task(activity, name=name)
         self._started += 1
         self._tasks[task] = _Started(kind, self._started, on_done)
         task.add_done_callback(self._finished)
