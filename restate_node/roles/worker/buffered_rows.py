@@ -1,7 +1,7 @@
 """The rows of a partition's database, of which the newest are in memory.
 
     change ─▶ unwritten ─ write ─▶ database
-         └──▶ recent ◀──── get ───────┘
+                          └─▶ recent ◀─┘ get
 
 Most rows are read or changed again a moment later: the applied LSN, the numbers of writers, an
 invocation at each of its steps. So changes are collected, and the database gets only the last value
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from restate_node.protocol.partition.overlay import Overlay
@@ -27,7 +28,7 @@ from restate_node.runtime.ports import KeyValueStore
 FAMILY: Final = "data"
 UNWRITTEN_ROWS_MAX: Final = 192
 UNWRITTEN_BYTES_MAX: Final = 128 * 1024
-RECENT_ROWS_MAX: Final = 512
+RECENT_ROWS_MAX: Final = 768
 RECENT_ROW_BYTES_MAX: Final = 1024
 SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
 
@@ -41,7 +42,7 @@ class BufferedRows:
         self._store = store
         self._unwritten = Overlay()
         self._recent: dict[bytes, bytes | None] = dict(rows_of(self, MACHINE))
-        """Contains all unwritten rows."""
+        """Rows as they are in the database, the oldest first."""
 
     @property
     def is_full(self) -> bool:
@@ -53,12 +54,12 @@ class BufferedRows:
         )
 
     def get(self, key: bytes) -> bytes | None:
+        if key in self._unwritten.changes:
+            return self._unwritten.changes[key]
         if key in self._recent:
             return self._recent[key]
         row = self._store.get(FAMILY, key)
-        has_room = len(self._recent) < RECENT_ROWS_MAX
-        if has_room and (row is None or len(row) <= RECENT_ROW_BYTES_MAX):
-            self._recent[key] = row
+        self._remember({key: row})
         return row
 
     def scan(
@@ -82,7 +83,6 @@ class BufferedRows:
         """Put rows, or delete them with None. Reads see that at once. The caller may omit the size
         of rows that are all small.
         """
-        self._recent.update(rows)
         self._unwritten.changes.update(rows)
         self._unwritten.size_bytes += size_bytes
 
@@ -99,7 +99,7 @@ class BufferedRows:
                 batch.put(FAMILY, key, row)
         self._store.write(batch)
         self._unwritten = Overlay()
-        self._make_room()
+        self._remember(changes)
 
     def delete_range(self, start: bytes, end: bytes) -> None:
         """Write all changes, and then delete the rows of `[start, end)`."""
@@ -109,12 +109,14 @@ class BufferedRows:
         self._store.write(batch)
         self._recent = {key: row for key, row in self._recent.items() if not start <= key < end}
 
-    def _make_room(self) -> None:
-        """Drop the large rows and the oldest ones."""
-        first_kept = len(self._recent) - RECENT_ROWS_MAX // 2
-        self._recent = {
-            key: row
-            for number, (key, row) in enumerate(self._recent.items())
-            if (number >= first_kept and len(row or b"") <= RECENT_ROW_BYTES_MAX)
-            or key[:KIND_BYTES] == MACHINE
-        }
+    def _remember(self, rows: Mapping[bytes, bytes | None]) -> None:
+        """Empty rows, such as timers and the index, are left out: scans read them."""
+        recent = self._recent
+        for key, row in rows.items():
+            recent.pop(key, None)
+            if row is None or 0 < len(row) <= RECENT_ROW_BYTES_MAX:
+                recent[key] = row
+        if len(recent) > RECENT_ROWS_MAX:
+            for key in list(islice(recent, len(recent) - RECENT_ROWS_MAX * 7 // 8)):
+                if key[:KIND_BYTES] != MACHINE:
+                    del recent[key]

@@ -80,7 +80,7 @@ def test_rows_of_the_state_machine_stay_in_memory() -> None:
         write(store, 1, fsa="1", fsb="2")
         await store.flush()
         store = await host.crash()
-        write(store, 2, fsb=None, **{f"st{number}": "" for number in range(RECENT_ROWS_MAX + 1)})
+        write(store, 2, fsb=None, **{f"st{number}": "x" for number in range(RECENT_ROWS_MAX + 1)})
         await store.close()
         assert (store.get(MACHINE + b"a"), store.get(MACHINE + b"b")) == (b"1", None)
         with pytest.raises(StoreError):
