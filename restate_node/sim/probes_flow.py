@@ -28,7 +28,8 @@ class FlowProbe:
         if lsn <= self._applied.get(partition, 0):
             return
         self._applied[partition], record_ms = lsn, record.envelope.at_ms
-        for key, raw in record.written:
+        for row in record.written:
+            key, raw = row.key, row.value
             if key.startswith(RULE):
                 self._tell_rule(partition, key[KIND_BYTES:].decode(), raw)
             elif key.startswith(INVOCATION) and raw is not None:

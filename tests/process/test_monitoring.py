@@ -19,6 +19,7 @@ import restate
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from prometheus_client.parser import text_string_to_metric_families
 
+from restate_node.roles.worker.buffered_rows import UNWRITTEN_BYTES_MAX
 from restate_node.types import metrics
 from tests.process.node_processes import HOST, NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here
@@ -55,8 +56,8 @@ def started(directory: Path, *keys: str) -> Iterator[NodeProcess]:
         end([node])
 
 
-def call(node: NodeProcess, path: str = "Watched/parent") -> tuple[int, bytes]:
-    return http(f"{node.ingress}/{path}", b"1", 60)
+def call(node: NodeProcess, path: str = "Watched/parent", body: bytes = b"1") -> tuple[int, bytes]:
+    return http(f"{node.ingress}/{path}", body, 60)
 
 
 def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
@@ -67,8 +68,10 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
     expected = {one for topic in metrics.TOPICS for one in topic.metrics} - events
     types = {f"# TYPE {one.name} {one.kind.value}" for one in expected}
     with started(tmp_path, 'tracing-endpoint = "http://"') as node:
-        paths = ("Watched/parent", "Watched/parent", "Watched/fail", "Unknown/name")
-        assert [call(node, path)[0] for path in paths] == [200, 200, 500, 404]
+        paths = ("Watched/parent", "Watched/parent", "Watched/fail")
+        large = b"1".ljust(UNWRITTEN_BYTES_MAX)  # so that RocksDB gets the rows at once
+        assert [call(node, path, large)[0] for path in paths] == [200, 200, 500]
+        assert call(node, "Unknown/name")[0] == 404
         page = http(f"{node.address}metrics")[1].decode()
         assert "tracing is off" in node.log.read_text()
     assert types - set(page.splitlines()) == set() and "Unknown" not in page

@@ -8,7 +8,7 @@ invocation at each of its steps. So changes are collected, and the database gets
 of each row. This risks nothing: the database, too, keeps its writes only in memory until a flush.
 
 A read of RocksDB costs as much as the rest of a step, and much more if a large row lies in the same
-block. So small rows stay in memory for a while, and those of the state machine stay for ever.
+block. So small rows stay in memory for a while, and those of the state machine always stay.
 Absence is cached, too, because a new invocation is looked up several times.
 
 Driven by the partition's store.
