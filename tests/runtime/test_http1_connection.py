@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,7 +23,7 @@ class Wire(asyncio.Transport):
     """A connection to an application that needs as many seconds as its path says."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__({"socket": SimpleNamespace(fileno=lambda: -1)})
         self.closed = asyncio.Event()
         self.served: list[tuple[asyncio.Task[Any] | None, bytes | None]] = []
         self.clients = Http1Clients(
