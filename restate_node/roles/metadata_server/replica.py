@@ -143,6 +143,8 @@ class Replica:
         self._read_number = 0
         self._wakeup: asyncio.Future[None] | None = None
         self._fatal: Exception | None = None
+        self._first_term = self._core.status().term
+        self._eager_ticks = options.raft_election_ticks
         self._retired = False
         self._publish_all()
 
@@ -315,7 +317,7 @@ class Replica:
                     # Skip missed ticks, so that messages that arrived meanwhile are handled first.
                     next_tick = loop.time() + tick_s
                     if not self.is_retired:
-                        self._core.tick()
+                        self._tick()
                 ready = self._core.take_ready()
                 if ready is None:
                     await self._sleep_until(next_tick)
@@ -324,6 +326,17 @@ class Replica:
                     await asyncio.sleep(0)
         finally:
             self._fail_all(lambda _: True)
+
+    def _tick(self) -> None:
+        """After its start, a replica asks for pre-votes at each tick, until it hears of a leader or
+        an election. So a cluster that restarts does not wait for the election timeout. Members that
+        have a leader refuse, and nothing changes.
+        """
+        self._core.tick()
+        if self._eager_ticks:
+            self._eager_ticks -= 1
+            if self.leader is None and self._core.status().term == self._first_term:
+                self._core.campaign()
 
     def wake(self) -> None:
         """Wake the task, because there may be work."""

@@ -114,7 +114,9 @@ def test_all_restart_from_disk(death: Death) -> None:
         for host in HOSTS:
             await world.boot(host, (host,))
         n2 = world.machines["n2"]
+        began_s = loop.time()
         await world.until(lambda: world.leader() is not None)
+        assert loop.time() - began_s < 0.6, "they do not wait for the election timeout of 1 s"
         assert await world.run(n2, n2.client.get("key")) == value(1, "kept")
 
     simulate(3, main)
