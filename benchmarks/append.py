@@ -25,7 +25,9 @@ from benchmarks.remote import remote_world
 from benchmarks.runner import Effort, run_append_case
 from benchmarks.workplace import workplace
 from benchmarks.world import World, WorldFailed
+from restate_node.node.process_setup import prepare_process
 from restate_node.runtime.real.loop import run
+from restate_node.runtime.real.memory_limit import free_memory_bytes
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import LogId
 
@@ -116,6 +118,7 @@ def _world(arguments: Arguments, directory: Path) -> AbstractAsyncContextManager
 def main() -> int:
     """Entry point; returns the exit code."""
     arguments = parse()
+    prepare_process(free_memory_bytes())  # this process is one of the nodes
     try:
         with workplace("append", arguments.directory, keep=arguments.keep) as directory:
             result = run(measure(arguments, directory, Console(stderr=True)))
