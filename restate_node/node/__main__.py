@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from restate_node import RESTATE_VERSION, __version__
+from restate_node.node.imports import prepare_imports
 
 if TYPE_CHECKING:
     from structlog.typing import FilteringBoundLogger
@@ -53,7 +53,7 @@ def _print(output: str, warnings: Sequence[str]) -> int:
 
 
 def _run(loaded: LoadedConfig) -> int:
-    gc.disable()  # saves a tenth of the start: imports leave little garbage; the loop enables it
+    prepare_imports()
     logger = _begin_log(loaded)
     from restate_node.node.process import StartError, run_process
     from restate_node.runtime.real.loop import run

@@ -1,12 +1,13 @@
 """The entry of an ingress process. Only the main process of a node runs it."""
 
-import gc
 import signal
 import sys
 
+from restate_node.node.imports import prepare_imports
+
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the main process
-    gc.disable()  # as in `node.__main__`
+    prepare_imports()
     from restate_node.node.ingress.program import main
 
     sys.exit(main())
