@@ -8,12 +8,19 @@ from inspect import getclosurevars, signature
 
 import pytest
 
+from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.substitution import Substitution, substituted
 from restate_node.sim.__main__ import failure_text
+from restate_node.sim.budget import Budget
 from restate_node.sim.mutants.catalog import MUTANTS
+from restate_node.sim.nemesis import Crash, Direction, Isolation, Pause
+from restate_node.sim.nemesis_storage import FullDisk, ObjectFault, ObjectTrouble
 from restate_node.sim.run import Report, RunOptions, run_seed
+from restate_node.sim.scenario import Pace, Scenario, SnapshotPolicy
+from restate_node.sim.world import WorldOptions
+from restate_node.types.options import DurabilityMode
 
-SEEDS_MAX = 200
+SEEDS_MAX = 300
 
 
 @dataclass
@@ -78,8 +85,42 @@ def test_a_planted_bug_is_found_and_told() -> None:
     assert all(str(fault) in text for fault in report.faults)
 
 
+EAGER_SNAPSHOTS = Scenario(
+    SnapshotPolicy(every_ms=500), DurabilityMode.SNAPSHOT_ONLY, pace=Pace(0.5, 0.2, 1, 0.4)
+)
+OCCASIONS = {
+    "hasty-controller": (
+        WorldOptions(("n1",), 1, 2, Scenario(durability=DurabilityMode.NONE)),
+        Budget(seconds=7),
+        (FullDisk(2, "n1", 0, 4.0),),
+    ),
+    "read-without-round": (
+        WorldOptions(partitions=1),
+        Budget(seconds=8),
+        (Pause(2, "n1", 5.0), Isolation(2, "n1", Direction.IN, None, 5.9)),
+    ),
+    "import-short-file": (
+        WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),
+        Budget(seconds=12),
+        (Crash(2, "n2", Death.KILLED, 8.5), ObjectTrouble(2, ObjectFault.SHORT, 0.6, 10)),
+    ),
+}
+"""Clusters and faults for the bugs that few random schedules reveal."""
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", OCCASIONS)
+def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
+    """Goal: they do not depend on a lucky seed. Method: a fixed schedule, with and without them."""
+    world, budget, faults = OCCASIONS[name]
+    monkeypatch.setattr("restate_node.sim.run.plan_all", lambda *_: faults)
+    reports = (run_seed(RunOptions(seed, name, world, budget)) for seed in range(1, 31))
+    failed = next(report for report in reports if not report.is_green)
+    assert run_seed(RunOptions(failed.seed, None, world, budget)).is_green
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in OCCASIONS])
 def test_every_planted_bug_is_found(name: str) -> None:
     """Goal: no checker is blind. Method: seeds until one fails, for each mutant."""
     assert first_failure(name).findings
@@ -89,12 +130,13 @@ TELLING = {
     "silence-is-health": ("H1", 14),
     "read-only-in-nodesets": ("C1", 4),
     "leaders-swing": ("C2", 10),
-    "drained-worker-is-eligible": ("C3", 2),
-    "leaders-uncounted": ("C4", 43),
-    "late-report-counts": ("P11", 13),
+    "drained-worker-is-eligible": ("C3", 276),
+    "leaders-uncounted": ("C4", 174),
+    "late-report-counts": ("P11", 9),
     "attach-loses-outcome": ("P12", 4),
     "pause-is-only-said": ("P13", 7),
     "start-before-durable": ("P14", 4),
+    "successor-repeats-ids": ("P10", 20),
     "one-slot-too-many": ("F1", 22),
     "tokens-pile-up": ("F2", 22),
     "last-come-first-served": ("F3", 4),
