@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import resource
 import shutil
 import subprocess
@@ -12,6 +13,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -23,6 +25,7 @@ from restate_node.runtime.ports import (
     StoreLocked,
     StoreOptions,
 )
+from restate_node.runtime.real import rocksdb_family
 from restate_node.runtime.real.rocksdb import UNLOGGED_BYTES, RocksStore, store_error
 from restate_node.runtime.real.rocksdb_options import StoreMemory
 
@@ -390,3 +393,55 @@ async def test_a_lookup_reads_little_of_a_large_table(tmp_path: Path) -> None:
     await store.close()
     assert set(found) == {None}
     assert each < 16 * 1024
+
+
+def change(store: RocksStore, rows: dict[bytes, bytes | None]) -> None:
+    batch = store.batch()
+    for key, value in rows.items():
+        if value is None:
+            batch.delete("data", key)
+        else:
+            batch.put("data", key, value)
+    store.write(batch)
+
+
+@pytest.mark.parametrize("before", [{}, {b"another table": b""}])
+async def test_the_first_scan_skips_a_mass_deletion(tmp_path, monkeypatch, before) -> None:
+    """Goal: the head of a queue is cheap, even if no scan saw its items leave. Method: RocksDB
+    counts the rows that it passes.
+    """
+
+    def passed() -> int:
+        statistics = store.property_of_database("options-statistics")
+        return int(re.search(r"number.iter.skip COUNT : (\d+)", statistics)[1])
+
+    monkeypatch.setattr(rocksdb_family, "SLOW_SCAN_S", -1)
+    store = RocksStore(tmp_path / "s", NO_LOG, StoreMemory())
+    keys = [b"q%05d" % number for number in range(5000)]
+    change(store, before | dict.fromkeys(keys, b""))
+    for key in keys[:-1]:
+        change(store, {key: None})
+    by_writer = passed()
+    head = store.scan("data", b"q", b"r", rows_max=1)
+    by_reader = passed() - by_writer
+    await store.close()
+    assert head == [(keys[-1], b"")]
+    assert by_reader <= 2 * rocksdb_family.DELETIONS_PER_SWEEP  # a row and its deletion
+    assert 0 < by_writer < 3 * len(keys)
+
+
+async def test_sweeps_hide_no_row(tmp_path, monkeypatch) -> None:
+    """Goal: scans stay right. Method: random batches with a sweep after each, beside a dict."""
+    monkeypatch.setattr(rocksdb_family, "SLOW_SCAN_S", -1)
+    monkeypatch.setattr("restate_node.runtime.real.rocksdb.DELETIONS_PER_SWEEP", 1)
+    store, rng, model = RocksStore(tmp_path / "s", NO_LOG, StoreMemory()), Random(1), {}
+    keys = [bytes([first]) + bytes(zeros) for first in range(8) for zeros in range(3)]
+    for _ in range(2000):
+        rows = {key: rng.choice([b"v", None, None]) for key in rng.sample(keys, 3)}
+        change(store, rows)
+        model |= rows
+        start, end, reverse = *sorted(rng.sample(keys, 2)), rng.random() < 0.5
+        live = [(key, value) for key, value in model.items() if value and start <= key < end]
+        found = store.scan("data", start, end, rows_max=2, reverse=reverse)
+        assert found == sorted(live, reverse=reverse)[:2]
+    await store.close()

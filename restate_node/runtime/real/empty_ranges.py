@@ -1,4 +1,4 @@
-"""Ranges of keys that hold no row, as earlier slow scans found them.
+"""Ranges of keys that hold no row, as earlier scans found them.
 
     deleted  deleted  deleted  row  row
     ▲ start of a queue         ▲ the next scan starts here
@@ -34,6 +34,11 @@ class EmptyRanges:
         """The first key from `start` on that may have a row."""
         at = bisect_right(self._starts, start) - 1
         return start if at < 0 else max(start, self._ends[self._starts[at]])
+
+    def start_before(self, key: bytes) -> bytes:
+        """The start of the last range that begins before `key`, or else the lowest key."""
+        at = bisect_left(self._starts, key)
+        return self._starts[at - 1] if at else b""
 
     def add(self, start: bytes, end: bytes) -> None:
         """Note that `[start, end)` has no row."""

@@ -1,4 +1,4 @@
-"""`KeyValueStore` on RocksDB, through rocksdict; the only module that touches its databases.
+"""`KeyValueStore` on RocksDB, through rocksdict. `rocksdb_family` has its scans.
 
 The binding has traps that lose data without an error; each was reproduced, each is closed here.
 
@@ -13,7 +13,7 @@ The binding has traps that lose data without an error; each was reproduced, each
       there were no more rows
     `set_iterate_lower_bound` sets the upper one    seek, and compare when going backwards
     `flush()` flushes one column family             see below
-    handles keep the files locked after `close()`,  `_Family` owns them and drops them
+    handles keep the files locked after `close()`,  `Family` owns them and drops them
       also those in the frames of a traceback
     the default mode pickles                        raw mode everywhere
 
@@ -49,12 +49,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path, PurePath
-from time import thread_time
 
 import structlog
-from rocksdict import Checkpoint, ColumnFamily, Rdict, RdictIter, ReadOptions
+from rocksdict import Checkpoint, Rdict
 from rocksdict import WriteBatch as RawBatch
 
 from restate_node.runtime.ports import (
@@ -68,6 +66,7 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.real.empty_ranges import EmptyRanges
 from restate_node.runtime.real.group_commit import GroupCommit
+from restate_node.runtime.real.rocksdb_family import DELETIONS_PER_SWEEP, Family
 from restate_node.runtime.real.rocksdb_options import (
     LogReplay,
     StoreMemory,
@@ -82,10 +81,6 @@ DEFAULT_COLUMN = "default"
 FAMILIES_MAX = 200
 FAMILIES_KEY = b"\xff families"
 """Above every prefix: no scan of a family meets it."""
-SLOW_SCAN_S = 0.0005
-"""A scan that takes longer may have read many deleted rows: `EmptyRanges` learns of it, and of
-each later scan from there.
-"""
 NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
 """Errors for a full disk, a user's quota, and `ulimit -f`. An operator can raise each limit."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
@@ -109,28 +104,12 @@ def store_error(error: Exception, doing: str) -> StoreError:
             return StoreError(f"{doing}: {text}")
 
 
-@dataclass(slots=True)
-class _Family:
-    """The column and the key prefix of a family's rows."""
-
-    prefix: bytes
-    column: ColumnFamily
-    rows: Rdict
-    empty: EmptyRanges = field(default_factory=EmptyRanges)
-    exhausted: tuple[bytes, bytes] | None = None
-    """The empty range behind the rows of the last scan, which its caller usually asks for next."""
-
-    def close(self) -> None:
-        """Drop the handles explicitly: a retained exception may still refer to this object."""
-        del self.column, self.rows
-
-
 class RocksBatch:
     """A `WriteBatch` of RocksDB. Only the store that made it can write it."""
 
     __slots__ = ("_changes", "_families", "raw")
 
-    def __init__(self, families: dict[str, _Family]) -> None:
+    def __init__(self, families: dict[str, Family]) -> None:
         self._families = families
         self._changes: list[tuple[EmptyRanges, bytes, bool]] = []
         self.raw = RawBatch(raw_mode=True)
@@ -144,13 +123,15 @@ class RocksBatch:
         home = self._families[family]
         self.raw.delete(home.prefix + key, home.column)
         self._changes.append((home.empty, key, False))
+        home.deletions += 1
+        home.last_deleted = key
 
     def delete_range(self, family: str, start: bytes, end: bytes) -> None:
         if start < end:  # RocksDB takes a range that ends before it starts for corruption
             home = self._families[family]
             self.raw.delete_range(home.prefix + start, home.prefix + end, home.column)
 
-    def large_family(self) -> _Family | None:
+    def large_family(self) -> Family | None:
         """The family of a large batch whose rows all belong to one family, or None."""
         if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != self.raw.len():
             return None
@@ -166,26 +147,10 @@ class RocksBatch:
             has_ranges |= bool(home.empty)
         for empty, key, has_row in self._changes if has_ranges else ():
             empty.note(key, has_row=has_row)
-
-
-class _BoundedIterator:
-    """An iterator together with the options and bounds that its C side points into."""
-
-    __slots__ = ("_end", "_options", "rows", "start")
-
-    def __init__(self, family: _Family, start: bytes, end: bytes) -> None:
-        self.start = start
-        self._end = end
-        self._options = ReadOptions()
-        self._options.set_iterate_upper_bound(end)
-        self.rows: RdictIter | None = family.rows.iter(self._options)
-
-    def has_more(self) -> bool:
-        return self.rows is not None and self.rows.valid()
-
-    def close(self) -> None:
-        """Drop the iterator before what it points into; the store cannot close before that."""
-        self.rows = None
+        for home in self._families.values():
+            if home.deletions >= DELETIONS_PER_SWEEP:
+                with suppress(Exception):  # the write has succeeded, and readers report damage
+                    home.sweep()
 
 
 class RocksStore:
@@ -213,10 +178,10 @@ class RocksStore:
         self._synced = synced
         self._write_options = write_options(logged=options.write_ahead_log)
         self._without_log = write_options(logged=False)
-        self._unlogged: _Family | None = None
+        self._unlogged: Family | None = None
         """The family with a large batch that is only in memory."""
         self._database: Rdict | None = None
-        self._families: dict[str, _Family] = {}
+        self._families: dict[str, Family] = {}
         self._threads: set[asyncio.Future[None]] = set()
         self._closing: asyncio.Future[None] | None = None
         self._mark: SyncedMark | None = None
@@ -259,26 +224,10 @@ class RocksStore:
     ) -> list[tuple[bytes, bytes]]:
         """Rows of `[start, end)`, up to either limit, at least one. Raises StoreError."""
         assert rows_max > 0, rows_max
-        if start >= end:
-            return []
         try:
-            home = self._families[family]
-            if (start, end) == home.exhausted:
-                return []
-            began_s = 0.0 if reverse else thread_time()
-            prefix, first = home.prefix, home.empty.skip(start)
-            iterator = _BoundedIterator(home, prefix + first, prefix + end)
-            try:
-                rows = _rows(iterator, len(prefix), rows_max, bytes_max, reverse, keys_only)
-                if rows and not reverse and not iterator.has_more():
-                    home.exhausted = rows[-1][0] + b"\x00", end
-            finally:
-                iterator.close()
+            return self._families[family].scan(start, end, rows_max, bytes_max, reverse, keys_only)
         except Exception as error:
             raise self._error(error, "scan") from error
-        if not reverse and (first != start or thread_time() - began_s > SLOW_SCAN_S):
-            home.empty.add(start, rows[0][0] if rows else end)
-        return rows
 
     def batch(self) -> RocksBatch:
         """An empty batch for this store."""
@@ -512,9 +461,9 @@ class RocksStore:
             )
             return database
 
-    def _family(self, prefix: bytes, column: str) -> _Family:
+    def _family(self, prefix: bytes, column: str) -> Family:
         database = self._opened()
-        return _Family(
+        return Family(
             prefix, database.get_column_family_handle(column), database.get_column_family(column)
         )
 
@@ -537,7 +486,7 @@ class RocksStore:
             raise StoreError("the store is closed: reopen it")
         return self._database
 
-    def _columns(self) -> list[_Family]:
+    def _columns(self) -> list[Family]:
         """A family for each column, whatever the number of families in it."""
         homes = list(self._families.values())
         return homes[:1] if homes and homes[0].prefix else homes
@@ -560,38 +509,3 @@ def _forget(synced: asyncio.Future[None]) -> None:
     """Ignore the result of a sync or a thread. The store reports a failure to its next caller."""
     if not synced.cancelled():
         synced.exception()
-
-
-def _rows(
-    iterator: _BoundedIterator,
-    prefix_length: int,
-    rows_max: int,
-    bytes_max: int,
-    reverse: bool,
-    keys_only: bool,
-) -> list[tuple[bytes, bytes]]:
-    """Read until a limit is reached; a first row above `bytes_max` is read all the same."""
-    rows = iterator.rows
-    assert rows is not None
-    if reverse:
-        rows.seek_to_last()
-    else:
-        rows.seek(iterator.start)
-    advance = rows.prev if reverse else rows.next
-    found: list[tuple[bytes, bytes]] = []
-    size_bytes = 0
-    while rows.valid():
-        key: bytes = rows.key()
-        if key < iterator.start:  # going backwards, where no bound stops us
-            break
-        value: bytes = b"" if keys_only else rows.value()
-        size_bytes += len(key) - prefix_length + len(value)
-        if found and size_bytes > bytes_max:
-            break
-        found.append((key[prefix_length:], value))
-        if len(found) >= rows_max or size_bytes >= bytes_max:  # the next may be a large one
-            break
-        advance()
-    # An iterator that hits damage just becomes invalid. Only its status has the error.
-    rows.status()
-    return found
