@@ -28,6 +28,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.disk_space import disks_blocking_partition
 from restate_node.protocol.sticky_keys import Distance
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.gossip import Leadership
@@ -177,16 +178,31 @@ class PartitionCalls:
                     tries.heard()
                     continue
                 tries.failed(f"{leader} answered: {failure}", failure.code)
-            self.pausing_count += 1
-            try:
-                await asyncio.sleep(tries.pause_s())
-            finally:
-                self.pausing_count -= 1
+            await self._pause(partition_key, leader, tries)
+
+    async def _pause(self, key: int, tried: GenerationalNodeId | None, tries: _Tries) -> None:
+        """Wait before the next attempt. A new leader ends the pause. It may need a moment to get
+        ready, so the pauses begin short again.
+        """
+
+        async def new_leader() -> None:
+            while self._route(key)[1] in (tried, None):
+                await self._view_changed()
+            tries.failures = 0
+
+        self.pausing_count += 1
+        try:
+            await wait_at_most(tries.pause_s(), new_leader())
+        finally:
+            self.pausing_count -= 1
+
+    async def _view_changed(self) -> None:
+        await first_change(*revisions(self._leaders.leaders, self._leaders.alive))
 
     async def _follow_leaders(self) -> None:
         while True:
             self._end_orphans()
-            await first_change(*revisions(self._leaders.leaders, self._leaders.alive))
+            await self._view_changed()
 
     def _end_orphans(self) -> None:
         for place in self._rounds:
