@@ -50,6 +50,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.ingestion import Backlogs
 from restate_node.roles.worker.introspection import PAGE_S_MAX, read_rows
 from restate_node.roles.worker.invocation_rows import View
+from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.observer import InvocationObserver
 from restate_node.roles.worker.outbox import Outbox
@@ -126,9 +127,8 @@ class LeaderWork:
             partition, store, term, context.log, services.partition_table, services.memory.pieces
         )
         self._observer = InvocationObserver(partition.id, store, context)
-        self.invoker = Invoker(
-            store, services, self, context.tasks, context.clock, context.rng, self._observer
-        )
+        runs = RunContext(store, services, self, context.tasks, context.clock, context.rng)
+        self.invoker = Invoker(runs, self._observer)
         self.rules = RuleFeed(partition.key_range, store, term, context.rules)
         self._backlogs = Backlogs(partition, store, term, self.invoker, context)
         self._tasks: list[asyncio.Task[None]] = []

@@ -13,18 +13,15 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from functools import partial
-from random import Random
 
 import structlog
 
 from restate_node.protocol.partition.effects import RunInvocation, Stored
 from restate_node.protocol.partition.invocation_table import read_invocation, running
-from restate_node.protocol.partition.tables import TableReader
-from restate_node.roles.worker.invoker.context import RunContext, RunLog, Services
+from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.observer import InvocationObserver
-from restate_node.runtime.ports import Clock
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.tasks import TaskKind
 from restate_node.types import metrics
 from restate_node.types.invocations import RawInvocationId
 
@@ -34,18 +31,9 @@ logger = structlog.get_logger(__name__)
 class Invoker:
     """The runs of one leadership term."""
 
-    def __init__(
-        self,
-        store: TableReader,
-        services: Services,
-        log: RunLog,
-        tasks: TaskCenter,
-        clock: Clock,
-        rng: Random,
-        observer: InvocationObserver,
-    ) -> None:
-        self._context = RunContext(store, services, log, tasks, clock, rng)
-        self._running_max = services.options.concurrent_invocations_limit
+    def __init__(self, context: RunContext, observer: InvocationObserver) -> None:
+        self._context = context
+        self._running_max = context.services.options.concurrent_invocations_limit
         self._observer = observer
         self._runs: dict[RawInvocationId, InvocationRun] = {}
         self._running: dict[RawInvocationId, asyncio.Task[None]] = {}
