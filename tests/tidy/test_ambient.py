@@ -14,9 +14,12 @@ TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to
 TASK_EXCEPTIONS = {
     "restate_node/runtime/tasks.py": "the task center itself",
     "restate_node/runtime/real/hypercorn_connections.py": "one task per connection, owned by it",
+    "restate_node/runtime/real/listener.py": "the opening of a connection, owned by its listener",
+    "restate_node/runtime/real/http1_connection.py": "a task per request, owned by the connection",
     "restate_node/runtime/real/threads.py": "a turn of a thread, which its caller waits for",
     "restate_node/runtime/real/rocksdb.py": "a thread for what blocks; close must not be cut short",
     "restate_node/runtime/simulated/loop.py": "the event loop itself",
+    "restate_node/runtime/simulated/services.py": "a simulated service runs outside of all nodes",
     "restate_node/bifrost/reader.py": "two waits raced in one function that ends both",
     "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
@@ -81,7 +84,7 @@ def offences(pattern: re.Pattern[str], within_real: bool) -> dict[str, list[str]
 
 def _in_order(tree: ast.AST) -> set[str]:
     """Names that may: parameters, as a `random` that was handed in; groups that end their tasks."""
-    arguments = {node.arg for node in ast.walk(tree) if isinstance(node, ast.arg)}
+    arguments = {node.arg for node in ast.walk(tree) if isinstance(node, ast.arg)} - {"self"}
     return arguments | {
         ast.unparse(node.optional_vars)
         for node in ast.walk(tree)
