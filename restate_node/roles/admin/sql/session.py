@@ -74,9 +74,10 @@ def _with_less(frame: Any, datasets: Mapping[str, TableDataset], read: ReadTable
     counted = counted_frame(frame.logical_plan(), _context(), read)
     if counted is not None and counted.schema().types == frame.schema().types:
         return counted
-    for name, first in first_rows(frame.optimized_logical_plan()).items():
+    optimized = frame.optimized_logical_plan()
+    for name, first in first_rows(optimized).items():
         datasets[name].first = first
-    if (grouped := grouped_by_key(frame.optimized_logical_plan())) is not None:
+    if (grouped := grouped_by_key(optimized)) is not None:
         datasets[grouped].is_grouped_by_key = True
     return frame
 
