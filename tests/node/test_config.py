@@ -294,11 +294,11 @@ def test_addresses_follow_from_each_other() -> None:
         ("advertised-address", '"node-1:5122"', "http://node-1:5122/"),
         ("advertised-address", '"HTTP://a:1"', "http://a:1/"),
         ("metadata-client", '{type = "native", address = "a:1"}', ("http://a:1/",)),
-        ("metadata-client.backoff-policy", '{type = "none"}', (100, 1.4, 1, 1000)),
+        ("metadata-client.backoff-policy", '{type = "none"}', (100, 1.1, 1, 1000)),
         (
             "metadata-client.backoff-policy",
             '{type = "fixed-delay", interval = "5s"}',
-            (5000, 1.0, 10, 5000),
+            (5000, 1.0, 20, 5000),
         ),
     ],
 )

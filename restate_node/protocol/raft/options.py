@@ -12,7 +12,7 @@ class RaftOptions:
     """`validate()` checks the relations between the fields."""
 
     election_ticks: int = 10
-    """A follower campaigns after this time without a leader, plus a random part of it."""
+    """A follower campaigns after this time without a leader, plus up to half of it at random."""
     heartbeat_ticks: int = 2
     """The interval between heartbeats of a leader."""
     append_entries_max: int = 256

@@ -73,7 +73,7 @@ class RaftState:
         """Restart the election timeout, with a random part that separates candidates."""
         self.elapsed_ticks = 0
         base = self.options.election_ticks
-        self.timeout_ticks = self.rng.randrange(base, 2 * base)
+        self.timeout_ticks = self.rng.randint(base, base + base // 2)
 
     def enter_term(self, term: Term, voted_for: PlainNodeId | None = None) -> None:
         """Enter a later term, which gives this replica a new vote."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import pairwise
 
 import msgspec
 import pytest
@@ -266,3 +267,13 @@ def test_nouns_survive_the_wire() -> None:
     ):
         assert decoder.decode(msgspec.msgpack.encode(message)) == message
     assert decode_members(encode_members(THREE)) == THREE
+
+
+def test_an_election_begins_within_one_and_a_half_timeouts() -> None:
+    """Goal: a fail-over has a bound, and candidates differ. Method: pre-votes without answers."""
+    core, campaigns = replica(), []
+    for tick in range(1000):
+        core.tick()
+        if work(core):
+            campaigns.append(tick)
+    assert {later - earlier for earlier, later in pairwise(campaigns)} == set(range(10, 16))
