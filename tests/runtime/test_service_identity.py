@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import json
+import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -142,3 +144,9 @@ def test_keys_that_do_not_serve(tmp_path: Path, content: bytes | None, says: str
         Ed25519Signer.from_pem_file(str(path), Watch())
     assert str(path) in str(caught.value)
     assert "request-identity-private-key-pem-file" in str(caught.value)
+
+
+def test_a_node_without_a_key_does_not_load_the_library() -> None:
+    """Goal: less memory. Method: import a node, and inspect the loaded modules."""
+    program = "import sys, restate_node.node.process; sys.exit('cryptography' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program]).returncode == 0

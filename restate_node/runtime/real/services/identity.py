@@ -8,14 +8,14 @@ used again for the same path and key until a sixth of its time has passed.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
-
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from typing import TYPE_CHECKING, Final
 
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.request_identity import Claims, key_id, signed_headers, signed_token
 from restate_node.runtime.services import Headers
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 TOKENS_MAX: Final = 4_096
 """The tokens in memory: one for each handler, or for each handler and object."""
@@ -40,6 +40,10 @@ class Ed25519Signer:
     @classmethod
     def from_pem_file(cls, path: str, clock: Clock, valid_seconds: int = 60) -> Ed25519Signer:
         """Reads the file, so create it before the node serves. Raises IdentityKeyError."""
+        # The library takes 7 MB, so only a node with a key loads it.
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+        from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
         option = f"request-identity-private-key-pem-file = {path!r}"
         try:
             key = load_pem_private_key(Path(path).read_bytes(), password=None)
