@@ -28,6 +28,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.errors import StoreAheadOfLog, TrimGapEncountered, UnreadableRecord
 from restate_node.roles.worker.partition_store import BUSY_PAUSE_S, PartitionStore
 from restate_node.runtime.ports import StoreBusy
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics, records
 from restate_node.types.data_format import NewerFormat
@@ -45,6 +46,8 @@ SLICE_S_MAX: Final = 0.005
 """The loop gets a turn when records have taken this long; to write them takes as long again."""
 FLUSH_INTERVAL_S: Final = 15.0
 FLUSH_BYTES: Final = 16 * 1024 * 1024
+GOLDEN_RATIO: Final = 1.618034
+"""The fractional parts of its multiples are spread evenly, for any number of them."""
 FIND_TAIL_PAUSE_S: Final = 0.5
 
 
@@ -182,12 +185,14 @@ class Replay:
             self.target_tail.set(found.tail.lsn)
 
     async def keep_flushed(self) -> None:
-        """Flush the store repeatedly, until cancelled. Raises StoreError."""
+        """Flush the store repeatedly, until cancelled. Raises StoreError.
+
+        The partitions of a node start together. Their first pauses differ, so that their flushes do
+        not hold the loop and the disk at the same moment.
+        """
+        pause_s = FLUSH_INTERVAL_S * (0.5 + self._store.partition * GOLDEN_RATIO % 1)
         while True:
-            try:
-                async with asyncio.timeout(FLUSH_INTERVAL_S):
-                    await self._flush_early.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(pause_s, self._flush_early.wait())
+            pause_s = FLUSH_INTERVAL_S
             self._flush_early.clear()
             await self._store.flush()

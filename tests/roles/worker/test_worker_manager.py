@@ -104,6 +104,23 @@ def test_an_order_may_come_before_the_partition_table() -> None:
     run(main)
 
 
+def test_partitions_flush_at_different_times() -> None:
+    """Goal: flushes do not add up to one long delay. Method: two partitions that start together."""
+
+    async def main(world: World) -> None:
+        (one,) = await world.add_workers(1)
+        world.table.set(PartitionTable.equal_ranges(2))
+        world.place(1, partition=P1)
+        await asyncio.gather(world.elect(one), world.elect(one, P1))
+        flushed = []
+        for _ in range(30):
+            await asyncio.sleep(1)
+            flushed.append(sum(store.durable > 0 for store in one.manager.stores().values()))
+        assert flushed.count(1) > 3 and flushed[-1] == 2
+
+    run(main)
+
+
 def test_a_node_outside_of_the_replica_set_claims_nothing() -> None:
     """Goal: an epoch goes to replicas only. Method: the placement changes behind the order."""
 
