@@ -56,10 +56,13 @@ class Load:
         slots = [] if self.limits_seed is None else [replaced(run, "SLOT_KEPT_MS_MAX", 55)]
         if not self.has_large_values:
             return slots
+        # Each call of a counter writes all its tokens, and waits for the log after each piece. A
+        # single counter gets so many tokens that small pieces would take longer than V3 allows.
+        piece_bytes = 48 if self.keys_max > 1 else 192
         return [
             *slots,
             replaced(service_pieces, "INLINE_BYTES_MAX", 2),
-            replaced(service_pieces, "PIECE_BYTES", 48),
+            replaced(service_pieces, "PIECE_BYTES", piece_bytes),
             replaced(value_table, "KEPT_MS", 1500),
         ]
 
