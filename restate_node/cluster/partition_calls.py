@@ -181,8 +181,8 @@ class PartitionCalls:
             await self._pause(partition_key, leader, tries)
 
     async def _pause(self, key: int, tried: GenerationalNodeId | None, tries: _Tries) -> None:
-        """Wait before the next attempt. A new leader ends the pause. It may need a moment to get
-        ready, so the pauses begin short again.
+        """Wait before the next attempt. A new leader ends the pause and resets the back-off,
+        because that leader may need a moment to get ready.
         """
 
         async def new_leader() -> None:

@@ -145,7 +145,7 @@ class MetadataClientOptions:
     backoff_policy: Annotated[RetryOptions, table("Retries of a metadata request.")] = field(
         default_factory=lambda: RetryOptions(factor=1.1, attempts_max=20)
     )
-    """The pauses grow slowly, because a fail-over may wait for the first one after an election."""
+    """The pauses grow slowly, so that a client retries soon after an election."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
