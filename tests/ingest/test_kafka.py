@@ -18,6 +18,9 @@ import restate
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.events import StreamReset, TrailersReceived
 
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
@@ -262,3 +265,23 @@ def test_failed_calls_spare_their_connection(node: NodeProcess) -> None:
             codes.append(call.code())
         assert len(list(lasting)) == 1
     assert codes == [grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.OK]
+
+
+def test_a_client_that_still_sends_keeps_its_status(node: NodeProcess) -> None:
+    """Goal: no reset with an error follows the trailers, because grpcio would report it in place of
+    the status. How: a client sends more data after each read, until its stream is reset.
+    """
+    head = {":method": "POST", ":scheme": "http", ":authority": HOST, ":path": "/no/such"}
+    client = H2Connection()
+    client.initiate_connection()
+    client.send_headers(
+        1, [*head.items(), ("content-type", "application/grpc"), ("te", "trailers")]
+    )
+    events = {}
+    with socket.create_connection((HOST, node.ingress_port), WITHIN_S) as connection:
+        while StreamReset not in events:
+            client.send_data(1, b"more")
+            connection.sendall(client.data_to_send())
+            events |= {type(event): event for event in client.receive_data(connection.recv(4096))}
+    assert (b"grpc-status", b"12") in events[TrailersReceived].headers
+    assert events[StreamReset].error_code == ErrorCodes.NO_ERROR

@@ -1,6 +1,6 @@
 """One connection to a unix socket: hypercorn's HTTP, with a lifetime that is ours.
 
-hypercorn (0.18) leaves seven gaps, each seen in a test, each closed here:
+hypercorn (0.18) leaves eight gaps, each seen in a test, each closed here:
 
     an HTTP/2 connection that never makes a call has no idle    we count calls and run the idle
       timeout and does not notice a stop                        timer; hypercorn's own is off
@@ -10,6 +10,7 @@ hypercorn (0.18) leaves seven gaps, each seen in a test, each closed here:
     a path with letters beyond ASCII is such an error           they are percent-encoded first
     a client that vanished without a word stays                 pings, answered or not
     data for a call that was answered cuts the connection       only that stream is reset
+    data after trailers gets an error that hides their status   a reset without an error follows
     each small DATA frame takes as long as a large one          `data_frames` joins them
 
         accepted ─▶ idle ⇄ busy (calls > 0) ─▶ closed
@@ -36,7 +37,7 @@ from hypercorn.config import Config
 from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.protocol import h2
 from hypercorn.protocol.events import Event as StreamEvent
-from hypercorn.protocol.events import Request
+from hypercorn.protocol.events import Request, Trailers
 from hypercorn.protocol.http_stream import HTTPStream
 
 from restate_node.runtime.connection_places import ConnectionPlaces
@@ -215,6 +216,12 @@ class _Http2(h2.H2Protocol):
             event = RawData(self._joiner.feed(event.data))
         await super().handle(event)
 
+    async def stream_send(self, event: StreamEvent) -> None:
+        await super().stream_send(event)
+        if isinstance(event, Trailers):
+            self._stop_request(event.stream_id)
+            await self._flush()
+
     async def _handle_events(self, events: list[Http2Event]) -> None:
         await super()._handle_events(cast(Any, filter(self._is_wanted, events)))
 
@@ -223,9 +230,13 @@ class _Http2(h2.H2Protocol):
         if not isinstance(event, DataReceived) or event.stream_id in self.streams:
             return True
         self.connection.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-        with suppress(ProtocolError):
-            self.connection.reset_stream(event.stream_id)
+        self._stop_request(event.stream_id)
         return False
+
+    def _stop_request(self, stream_id: int) -> None:
+        """If the client still sends, ask it to stop and to keep the response (RFC 9113, 8.1)."""
+        with suppress(ProtocolError):
+            self.connection.reset_stream(stream_id)
 
 
 setattr(hypercorn.protocol, "H2Protocol", _Http2)  # noqa: B010 - as below
