@@ -9,16 +9,19 @@ The reserved file of the former process is deleted first, because databases need
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 import structlog
 
 from restate_node.protocol.disk_space import reserve_bytes, room_needed
-from restate_node.runtime.ports import Disk, StoreError
+from restate_node.runtime.ports import Clock, Disk, StoreError
 
 logger = structlog.get_logger(__name__)
 
 LOOK_S: Final = 0.5
+LOOK_BUSY_S: Final = 0.02
+"""The interval while new work arrives: large calls can fill the last space within `LOOK_S`."""
 RESERVED_FILE: Final = "reserved-space"
 MIB: Final = 1024 * 1024
 
@@ -26,9 +29,11 @@ MIB: Final = 1024 * 1024
 class DiskWatch:
     """The handle; `run` is one task."""
 
-    def __init__(self, disk: Disk) -> None:
+    def __init__(self, disk: Disk, clock: Clock) -> None:
         """Raises StoreError."""
         self._disk = disk
+        self._clock = clock
+        self._looked_s = 0.0
         self._reserved_bytes = 0
         self._needed_bytes = 0
         self.has_room = True
@@ -37,8 +42,12 @@ class DiskWatch:
 
     def no_room(self) -> str | None:
         """Why this node takes no new work; None while it does."""
-        if self.has_room:
-            return None
+        if self._clock.monotonic() - self._looked_s > LOOK_BUSY_S:
+            with suppress(StoreError):  # `run` reports it
+                self._look()
+        return None if self.has_room else self._reason()
+
+    def _reason(self) -> str:
         needed = -(-self._needed_bytes // MIB)
         return f"the disk of this node is full: it takes new work when {needed} MiB are free"
 
@@ -53,6 +62,7 @@ class DiskWatch:
             await asyncio.sleep(LOOK_S)
 
     def _look(self) -> None:
+        self._looked_s = self._clock.monotonic()
         space = self._disk.space()
         room_bytes = space.free_bytes + self._reserved_bytes
         reserve = reserve_bytes(space.size_bytes)
@@ -65,7 +75,7 @@ class DiskWatch:
         if has_room:
             logger.info("disk has space again")
         else:
-            logger.warning(self.no_room(), free_mib=space.free_bytes // MIB)
+            logger.warning(self._reason(), free_mib=space.free_bytes // MIB)
 
     async def _keep_reserve(self) -> None:
         if self.has_room and not self._reserved_bytes:

@@ -101,7 +101,7 @@ class Node:
         ports.disk.lock()
         name = str(options.node_name)
         marker = read_marker(ports.disk, options.cluster_name, name, directory)
-        self.disk_watch = DiskWatch(ports.disk)
+        self.disk_watch = DiskWatch(ports.disk, ports.clock)
         self.cache = MetadataCache(options.cluster_name)
         if marker is not None and marker.cluster_fingerprint:
             self.cache.bind_fingerprint(marker.cluster_fingerprint)

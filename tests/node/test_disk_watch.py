@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.node.disk_watch import RESERVED_FILE, DiskWatch
+from restate_node.node.disk_watch import LOOK_S, RESERVED_FILE, DiskWatch
 from restate_node.runtime.simulated.disk import SimDisk
+from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.types.replication import ReplicationProperty
 from tests.node.node_world import NodeWorld, run
 
@@ -18,7 +19,7 @@ def test_the_reserved_file_is_given_back_and_made_again() -> None:
     async def scenario(world: NodeWorld) -> None:
         medium = world.medium("node-1")
         disk = SimDisk(medium, world.loop.boot("node-1"))
-        watch = DiskWatch(disk)
+        watch = DiskWatch(disk, SimClock(world.loop))
         watching = asyncio.create_task(watch.run())
         await world.until(lambda: disk.exists(RESERVED_FILE))
         assert watch.no_room() is None
@@ -32,8 +33,24 @@ def test_the_reserved_file_is_given_back_and_made_again() -> None:
         medium.capacity_bytes = 3 * reserved_bytes
         await world.until(lambda: disk.exists(RESERVED_FILE))
         assert watch.has_room
-        assert DiskWatch(disk).has_room and not disk.exists(RESERVED_FILE)
+        assert DiskWatch(disk, SimClock(world.loop)).has_room and not disk.exists(RESERVED_FILE)
         watching.cancel()
+
+    run(scenario)
+
+
+def test_new_work_does_not_wait_for_the_next_look() -> None:
+    """Goal: fast callers do not take the space that running calls need. How: the disk fills in a
+    tenth of the usual interval.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        medium = world.medium("node-1")
+        watch = DiskWatch(SimDisk(medium, world.loop.boot("node-1")), SimClock(world.loop))
+        assert watch.no_room() is None
+        medium.capacity_bytes = 1
+        await asyncio.sleep(LOOK_S / 10)
+        assert "full" in (watch.no_room() or "")
 
     run(scenario)
 
