@@ -59,6 +59,7 @@ from restate_node.runtime.real.control_plane.metrics import metrics_page
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb import RocksStore
+from restate_node.runtime.real.rocksdb_metrics import RocksMetrics
 from restate_node.types.decision_events import DecisionEvent
 from restate_node.types.grpc_methods import StreamMethod
 from restate_node.types.grpc_status import GrpcError, StatusCode
@@ -112,12 +113,15 @@ def _open_stores(disk: Disk) -> Mapping[str, RocksStore]:
 def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, PageHandler]:
     """Plain HTTP on the fabric port."""
     render_metrics = metrics_page(registry_of(node, watchdog))
+    stores = RocksMetrics(node.ports.disk)
+    node.ports.meters.readers.append(stores.read)
 
     async def health() -> Page:
         status = 200 if node.disk_watch.has_room else 503
         return Page(status, "application/json", handlers.health_json())
 
     async def metrics() -> Page:
+        await stores.refresh()
         await node.synchronize()
         return await render_metrics()
 

@@ -22,9 +22,7 @@ from prometheus_client.registry import Collector
 from restate_node.node.node import Node
 from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.ports import Disk, StoreError
-from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.real.rocksdb_metrics import read_rocksdb
 from restate_node.runtime.summary import WINDOW_S, Distribution, Summary
 from restate_node.types import metrics
 from restate_node.types.gossip import NodeLiveness
@@ -104,8 +102,6 @@ def _disk(disk: Disk) -> Readings:
         space = disk.space()
         yield metrics.DISK_FREE, space.free_bytes
         yield metrics.DISK_SIZE, space.size_bytes
-        if isinstance(disk, RealDisk):
-            yield from read_rocksdb(disk)
 
 
 def _cluster(node: Node) -> Readings:

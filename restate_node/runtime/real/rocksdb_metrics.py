@@ -7,13 +7,16 @@ their statistics (`rocksdb_options`), so one store gives those of all.
 from __future__ import annotations
 
 import re
-from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from restate_node.runtime.meters import Readings
+from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.rocksdb import RocksStore
+from restate_node.runtime.real.turns import in_turns
 from restate_node.runtime.summary import Distribution
 from restate_node.types import metrics
 from restate_node.types.metric import Series
@@ -23,28 +26,46 @@ _LABELS: Final = {"log-store": "log-server"}
 _STATISTIC: Final = re.compile(r"^rocksdb\.(\S+) .*COUNT : (\d+)(?: SUM : (\d+))?$", re.MULTILINE)
 
 
-def read_rocksdb(disk: RealDisk) -> Readings:
-    """Read all open stores within one turn of the loop."""
-    yield metrics.WRITE_BUFFERS_CAPACITY, disk.memory.write_buffers.get_buffer_size()
-    yield metrics.WRITE_BUFFERS_USAGE, disk.memory.write_buffers.get_usage()
-    databases = defaultdict[str, list[RocksStore]](list)
-    for path, store in disk.open_stores().items():
-        directory = path.partition("/")[0]
-        databases[_LABELS.get(directory, directory)].append(store)
-    for database, stores in databases.items():
-        yield from _properties(database, stores)
-        yield from _statistics(database, stores[0])
+class RocksMetrics:
+    """A reader of `Meters`. Hundreds of stores take too long for one turn of the loop, so a scrape
+    calls `refresh` first.
+    """
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._latest: dict[Series, float | Distribution] = {}
+
+    def read(self) -> Readings:
+        """The values of the last refresh."""
+        yield from self._latest.items()
+
+    async def refresh(self) -> None:
+        """Read all open stores. A simulated disk has none."""
+        if not isinstance(self._disk, RealDisk):
+            return
+        buffers, sums = self._disk.memory.write_buffers, Counter[Series]()
+        values: dict[Series, float | Distribution] = {
+            metrics.WRITE_BUFFERS_CAPACITY: buffers.get_buffer_size(),
+            metrics.WRITE_BUFFERS_USAGE: buffers.get_usage(),
+        }
+        databases = set[str]()
+        async for path, store in in_turns(self._disk.open_stores().items()):
+            directory = path.partition("/")[0]
+            database = _LABELS.get(directory, directory)
+            with suppress(StoreError):  # the store has closed since the first turn
+                sums.update(dict(_properties(database, store)))
+                if database not in databases:
+                    values.update(_statistics(database, store))
+                    databases.add(database)
+        self._latest = {**values, **sums}
 
 
-def _properties(database: str, stores: Sequence[RocksStore]) -> Readings:
-    sums = Counter[Series]()
-    for store in stores:
-        for name, metric in metrics.ROCKSDB_JOBS.items():
-            sums[metric, database] += int(store.property_of_database(name))
-        for name, metric in metrics.ROCKSDB_PROPERTIES.items():
-            for column, value in store.property_by_column(name).items():
-                sums[metric, database, column] += int(value)
-    yield from sums.items()
+def _properties(database: str, store: RocksStore) -> Iterator[tuple[Series, int]]:
+    for name, metric in metrics.ROCKSDB_JOBS.items():
+        yield (metric, database), int(store.property_of_database(name))
+    for name, metric in metrics.ROCKSDB_PROPERTIES.items():
+        for column, value in store.property_by_column(name).items():
+            yield (metric, database, column), int(value)
 
 
 def _statistics(database: str, store: RocksStore) -> Readings:

@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
-from time import thread_time
-from typing import Final
 
 from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from prometheus_client.utils import floatToGoString  # pyright: ignore[reportUnknownVariableType]
 
 from restate_node.runtime.real.control_plane.handlers import Page, PageHandler
-
-TURN_S_MAX: Final = 0.01
+from restate_node.runtime.real.turns import in_turns
 
 
 def metrics_page(registry: CollectorRegistry) -> PageHandler:
     """A page that reads the registry anew for each request."""
 
     async def render() -> Page:
-        lines, began_s = list[str](), thread_time()
-        for family in registry.collect():
-            lines += _lines(family)
-            if thread_time() - began_s > TURN_S_MAX:
-                await asyncio.sleep(0)
-                began_s = thread_time()
+        lines = [line async for family in in_turns(registry.collect()) for line in _lines(family)]
         return Page(200, CONTENT_TYPE_PLAIN_0_0_4, "".join(lines).encode())
 
     return render
