@@ -16,7 +16,7 @@ from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.nemesis import Crash, Direction, Isolation, Pause
 from restate_node.sim.nemesis_storage import FullDisk, ObjectFault, ObjectTrouble
 from restate_node.sim.run import Report, RunOptions, run_seed
-from restate_node.sim.scenario import Pace, Scenario, SnapshotPolicy
+from restate_node.sim.scenario import MANY_PARTITIONS, Pace, Scenario, SnapshotPolicy
 from restate_node.sim.world import WorldOptions
 from restate_node.types.options import DurabilityMode
 
@@ -67,8 +67,34 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
             signature(captured["substitute"]).bind(original, *signature(original).parameters)
 
 
+FIRST_SEEDS = {
+    "ack-before-fsync": 173,
+    "cancel-wakes-nobody": 205,
+    "data-loss-node-authoritative": 196,
+    "effect-applied-twice": 148,
+    "hasty-founder": 92,
+    "journal-entry-overwritten": 69,
+    "killed-keeps-key": 141,
+    "latest-without-condition": 155,
+    "lock-released-early": 12,
+    "lost-outbox-message": 253,
+    "name-is-one-node": 2,
+    "patch-under-handler": 246,
+    "raft-commits-alone": 295,
+    "reference-without-value": 57,
+    "restart-is-only-said": 189,
+    "rot-unnoticed": 72,
+    "skip-trim-gap": 229,
+    "slow-is-dead": 95,
+    "timer-early": 12,
+    "trim-past-durable-point": 173,
+}
+"""Where the search for a mutant begins. An outdated seed only makes it longer."""
+
+
 def first_failure(name: str) -> Report:
-    for seed in range(1, SEEDS_MAX + 1):
+    first = FIRST_SEEDS.get(name, 1)
+    for seed in range(first, first + SEEDS_MAX):
         report = run_seed(RunOptions(seed, mutant=name))
         if not report.is_green:
             return report
@@ -99,6 +125,11 @@ OCCASIONS = {
         Budget(seconds=8),
         (Pause(2, "n1", 5.0), Isolation(2, "n1", Direction.IN, None, 5.9)),
     ),
+    "leaders-pile-up": (
+        WorldOptions(partitions=MANY_PARTITIONS, scenario=Scenario(quiet_seconds=42)),
+        Budget(seconds=7),
+        (Crash(1, "n2", Death.KILLED, 5.0),),
+    ),
     "import-short-file": (
         WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),
         Budget(seconds=12),
@@ -119,15 +150,8 @@ def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
     assert run_seed(RunOptions(failed.seed, None, world, budget)).is_green
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in OCCASIONS])
-def test_every_planted_bug_is_found(name: str) -> None:
-    """Goal: no checker is blind. Method: seeds until one fails, for each mutant."""
-    assert first_failure(name).findings
-
-
 TELLING = {
-    "silence-is-health": ("H1", 14),
+    "silence-is-health": ("H1", 175),
     "read-only-in-nodesets": ("C1", 4),
     "leaders-swing": ("C2", 10),
     "drained-worker-is-eligible": ("C3", 276),
@@ -157,3 +181,10 @@ def test_checkers_find_what_they_are_for(name: str) -> None:
         if any(finding.startswith(f"{checker} violated") for finding in report.findings):
             return
     raise AssertionError(f"{checker} does not find {name}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in OCCASIONS | TELLING])
+def test_every_planted_bug_is_found(name: str) -> None:
+    """Goal: no checker is blind. Method: seeds until one fails, for each other mutant."""
+    assert first_failure(name).findings
