@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import mmap
 import os
+from tempfile import TemporaryFile
 from time import monotonic
 from typing import Final
 
@@ -20,9 +21,19 @@ _SLOT_BYTES: Final = 8
 
 def create_slots(count: int) -> int:
     """Create the memory for so many processes, and return its file descriptor. Linux only."""
-    descriptor = os.memfd_create("request counts")
-    os.ftruncate(descriptor, count * _SLOT_BYTES)
+    descriptor = _unnamed_file()
+    os.write(descriptor, bytes(count * _SLOT_BYTES))
     return descriptor
+
+
+def _unnamed_file() -> int:
+    """In memory, which needs no writable directory. Builds of Python for an old C library, such as
+    those of conda-forge, lack that call.
+    """
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("request counts")
+    with TemporaryFile() as file:
+        return os.dup(file.fileno())
 
 
 class RequestCount:
