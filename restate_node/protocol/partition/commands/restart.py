@@ -13,6 +13,9 @@ awakeables, do not match when they are replayed.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+
 from restate_node.protocol.partition.commands.invoke import begin
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_table import JournalRow, journal_of
@@ -36,17 +39,18 @@ def restart(machine: Machine, command: Operate, record: InvocationRecord) -> Con
         return ControlStatus.UNSUPPORTED
     if read_invocation(machine.rows, new) is not None:
         return ControlStatus.DONE  # A retry after a lost answer.
-    journal = list(journal_of(machine.rows, command.invocation))
-    if not journal:
+    rest = journal_of(machine.rows, command.invocation)
+    beginning = list(islice(rest, max(0, min(length, record.entries)) + 1))
+    if not beginning:
         return ControlStatus.JOURNAL_MISSING
     if length and record.pinned is None:
         return ControlStatus.UNSUPPORTED
     if length and command.deployment is None:
         return ControlStatus.NOT_COMPLETED  # It had not ended when the API chose the deployment.
-    kept = _kept(machine, journal, length)
+    kept = _kept(machine, beginning, rest) if len(beginning) > length else None
     if kept is None:
         return ControlStatus.PREFIX_OPEN
-    begin(machine, _again(machine, command, record, new, journal[0]), kept, _pin(command, record))
+    begin(machine, _again(machine, command, record, new, kept[0]), kept, _pin(command, record))
     return ControlStatus.DONE
 
 
@@ -91,12 +95,11 @@ def _pin(command: Operate, record: InvocationRecord) -> Pinned | None:
     return Pinned(command.deployment, version)
 
 
-def _kept(machine: Machine, journal: list[JournalRow], length: int) -> list[JournalRow] | None:
-    """The input, `length` more entries, and their completions. None if some are missing."""
-    if length >= len(journal):
-        return None
-    kept, rest = journal[: length + 1], journal[length + 1 :]
-    codec, open_ids = machine.codec, set[int]()
+def _kept(
+    machine: Machine, beginning: list[JournalRow], rest: Iterator[JournalRow]
+) -> list[JournalRow] | None:
+    """The beginning of a journal, and its completions from the rest. None if some are missing."""
+    kept, codec, open_ids = list(beginning), machine.codec, set[int]()
     for row in kept:
         if is_command(row.entry.kind):
             open_ids.update(codec.completions(row.entry))
