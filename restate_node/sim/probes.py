@@ -89,6 +89,7 @@ class Probes:
             around(RaftCore, "take_ready", self._take_ready),
             around(replay, "apply", self._apply),
             around(Transaction, "put", self._put),
+            around(Transaction, "clear", self._clear),
             around(PartitionStore, "commit", self._commit),
             around(PartitionStore, "flush", self._flush),
             around(Bootstrap, "opened", self._opened),
@@ -136,6 +137,11 @@ class Probes:
         rows = list(rows)
         inner(transaction, rows)
         self._written += rows
+
+    def _clear(self, inner: Original, transaction: Transaction, start: bytes, end: bytes) -> None:
+        rows = tables.rows_between(transaction, start, end)
+        self._written += [Mutation(key, None) for key, _ in rows]
+        inner(transaction, start, end)
 
     def _commit(self, inner: Original, store: PartitionStore, transaction: Transaction) -> None:
         after = copy(self._hashes.get(store) or StateHash(store))

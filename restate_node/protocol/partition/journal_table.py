@@ -8,8 +8,13 @@ from typing import Final, assert_never
 
 import msgspec
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.protocol.partition.tables import CorruptTable, Mutation, TableReader, rows_of
+from restate_node.protocol.partition.tables import (
+    CorruptTable,
+    Mutation,
+    TableReader,
+    rows_between,
+    rows_of,
+)
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, id_text
 from restate_node.types.journal import (
@@ -77,13 +82,17 @@ def journal_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[Jou
         yield decode_entry(key, value)[1]
 
 
-def read_journal(tables: TableReader, invocation: RawInvocationId, length: int) -> list[Entry]:
-    """All entries of a journal of that length. Most journals are short, and a scan costs as
-    much as several rows that are read one by one.
+def read_entries(
+    tables: TableReader, invocation: RawInvocationId, start: int, stop: int
+) -> list[Entry]:
+    """The entries `[start, stop)`. Most journals are short, and a scan costs as much as several
+    rows that are read one by one.
     """
-    if length > POINT_READS_MAX:
-        return [row.entry for row in journal_of(tables, invocation)]
-    return [entry for index in range(length) if (entry := read_entry(tables, invocation, index))]
+    if stop - start <= POINT_READS_MAX:
+        found = (read_entry(tables, invocation, index) for index in range(start, stop))
+        return [entry for entry in found if entry is not None]
+    rows = rows_between(tables, _entry_key(invocation, start), _entry_key(invocation, stop))
+    return [decode_entry(key, value)[1].entry for key, value in rows]
 
 
 def write_notification(
@@ -127,16 +136,9 @@ def decode_event(invocation: RawInvocationId, raw: bytes) -> EventRecord:
         raise CorruptTable(f"malformed event of {id_text(invocation)}: {error}") from None
 
 
-def without_journal(
-    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
-) -> list[Mutation]:
-    """Forget entries, notifications and events. The counts in the record save most scans."""
-    keys = [_entry_key(invocation, index) for index in range(record.entries)]
-    if record.entries > record.commands:
-        keys += (key for key, _ in rows_of(tables, NOTIFICATION + invocation))
-    if record.events:
-        keys += (key for key, _ in rows_of(tables, EVENT + invocation))
-    return [Mutation(key, None) for key in keys]
+def without_entries(invocation: RawInvocationId, length: int) -> list[Mutation]:
+    """Delete the entries of a journal of that length."""
+    return [Mutation(_entry_key(invocation, index), None) for index in range(length)]
 
 
 def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:

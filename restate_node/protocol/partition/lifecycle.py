@@ -25,15 +25,18 @@ from restate_node.protocol.partition.invocation_table import (
     write_running,
 )
 from restate_node.protocol.partition.journal_table import (
+    ENTRY,
+    EVENT,
+    NOTIFICATION,
     read_entry,
     read_notification,
-    without_journal,
+    without_entries,
     write_entry,
     write_notification,
 )
-from restate_node.protocol.partition.machine import JournalCodec, Machine
+from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX, JournalCodec, Machine
 from restate_node.protocol.partition.object_state import replace_state
-from restate_node.protocol.partition.promise_table import without_promises
+from restate_node.protocol.partition.promise_table import PROMISE
 from restate_node.protocol.partition.queue_table import (
     first_waiting,
     read_lock,
@@ -284,7 +287,7 @@ def _keep(
     if not kept_ms and record.origin is Origin.INGRESS:
         kept_ms = ANSWER_KEPT_MS
     if retention.journal_ms <= 0:
-        machine.put(*without_journal(machine.rows, invocation, record))
+        delete_journal(machine, invocation, record)
         ended = update(machine, invocation, ended, entries=0, commands=0)
     elif retention.journal_ms < kept_ms:
         at_ms = machine.now_ms + retention.journal_ms
@@ -349,9 +352,8 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
     done at its end: then a newer run may own them.
     """
-    machine.put(
-        write_invocation(invocation, None), *without_journal(machine.rows, invocation, record)
-    )
+    machine.put(write_invocation(invocation, None))
+    delete_journal(machine, invocation, record)
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_forgotten:
         _clear_workflow(machine, invocation, record)
@@ -359,11 +361,22 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
             machine.flow.move(invocation, None)
 
 
+def delete_journal(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    """Delete entries, notifications and events. The counts in the record save most scans."""
+    if record.entries <= SINGLE_DELETIONS_MAX:
+        machine.put(*without_entries(invocation, record.entries))
+    else:
+        machine.clear(ENTRY + invocation)
+    if record.entries > record.commands:
+        machine.clear(NOTIFICATION + invocation)
+    if record.events:
+        machine.clear(EVENT + invocation)
+
+
 def _clear_workflow(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
     if record.target.kind is TargetKind.WORKFLOW_RUN:
         owner = owner_of(invocation, record)
-        gone = [entry.name for entry in tables.state_of(machine.rows, owner)]
-        machine.put(*(tables.write_state(owner, name, None) for name in gone))
-        machine.put(*without_promises(machine.rows, owner))
+        machine.clear(tables.owner_prefix(tables.STATE, owner))
+        machine.clear(tables.owner_prefix(PROMISE, owner))

@@ -12,7 +12,8 @@ same.
 
 from __future__ import annotations
 
-from typing import Protocol
+from itertools import islice
+from typing import Final, Protocol
 
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Effect, MessageSent, TimerSet
@@ -21,7 +22,7 @@ from restate_node.protocol.partition.outbox_table import OutboxMessage, write_me
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.protocol.partition.timer_table import Timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction
-from restate_node.protocol.partition.value_table import count_holders
+from restate_node.protocol.partition.value_table import HOLDERS, count_holders
 from restate_node.types.invocations import Header, Outcome
 from restate_node.types.journal import (
     Entry,
@@ -31,8 +32,12 @@ from restate_node.types.journal import (
     SignalName,
 )
 from restate_node.types.journal_commands import Meaning
+from restate_node.types.large_values import MARK
 from restate_node.types.partitions import Partition
 from restate_node.types.wal import Command
+
+SINGLE_DELETIONS_MAX: Final = 256
+"""More rows are deleted as a range. That is not done for few: each range slows down later reads."""
 
 
 class JournalCodec(Protocol):
@@ -115,6 +120,19 @@ class Machine:
             if (expiry := count_holders(self.rows, mutation, self.now_ms)) is not None:
                 self.set_timer(expiry)
             self.rows.put([mutation])
+
+    def clear(self, prefix: bytes) -> None:
+        """Delete all rows with this key prefix."""
+        end = tables.successor(prefix)
+        rows = tables.rows_between(self.rows, prefix, end, SINGLE_DELETIONS_MAX + 1)
+        first = list(islice(rows, SINGLE_DELETIONS_MAX + 1))
+        if len(first) <= SINGLE_DELETIONS_MAX:
+            self.put(*(Mutation(key, None) for key, _ in first))
+            return
+        if self.large_values and prefix.startswith(HOLDERS):
+            rows = tables.rows_of(self.rows, prefix)
+            self.put(*(Mutation(key, None) for key, row in rows if MARK in row))
+        self.rows.clear(prefix, end)
 
     def count_large_values(self, added: int) -> None:
         """A large value was added (1) or deleted (-1)."""

@@ -12,7 +12,6 @@ from restate_node.protocol.partition.tables import (
     StateOwner,
     TableReader,
     owner_prefix,
-    rows_of,
 )
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import Outcome, RawInvocationId
@@ -48,12 +47,6 @@ def read_promise(tables: TableReader, owner: StateOwner, name: str) -> PromiseRe
 def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutation:
     """Change a promise."""
     return Mutation(owner_prefix(PROMISE, owner) + name.encode(), _encode(record))
-
-
-def without_promises(tables: TableReader, owner: StateOwner) -> list[Mutation]:
-    """Delete all promises of a workflow."""
-    prefix = owner_prefix(PROMISE, owner)
-    return [Mutation(key, None) for key, _ in rows_of(tables, prefix)]
 
 
 def decode_promise(raw: bytes) -> PromiseRecord:

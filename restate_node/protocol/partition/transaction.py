@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from restate_node.protocol.partition.overlay import Overlay
-from restate_node.protocol.partition.tables import Mutation, TableReader
+from restate_node.protocol.partition.tables import Mutation, TableReader, rows_between
 
 
 class Transaction(Overlay):
@@ -28,13 +28,15 @@ class Transaction(Overlay):
             self.size_bytes += len(mutation.key) + len(mutation.value or b"")
 
     def mutations(self) -> list[Mutation]:
-        """One mutation per changed row, in key order."""
-        return [Mutation(key, value) for key, value in sorted(self.changes.items())]
+        """One mutation per changed row, in key order. This reads all rows of deleted ranges."""
+        gone = (key for span in self.cleared for key, _ in rows_between(self._base, *span))
+        rows = dict.fromkeys(gone) | self.changes
+        return [Mutation(key, value) for key, value in sorted(rows.items())]
 
     def get(self, key: bytes) -> bytes | None:
         if key in self.changes:
             return self.changes[key]
-        return self._base.get(key)
+        return None if self.cleared and self.is_cleared(key) else self._base.get(key)
 
     def scan(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
         """Rows of `[start, end)`; skips what this transaction has deleted."""

@@ -51,6 +51,7 @@ class BufferedRows:
         return (
             len(unwritten.changes) >= UNWRITTEN_ROWS_MAX
             or unwritten.size_bytes >= UNWRITTEN_BYTES_MAX
+            or bool(unwritten.cleared)
         )
 
     def get(self, key: bytes) -> bytes | None:
@@ -58,6 +59,8 @@ class BufferedRows:
             return self._unwritten.changes[key]
         if key in self._recent:
             return self._recent[key]
+        if self._unwritten.cleared and self._unwritten.is_cleared(key):
+            return None
         row = self._store.get(FAMILY, key)
         self._remember({key: row})
         return row
@@ -86,12 +89,19 @@ class BufferedRows:
         self._unwritten.changes.update(rows)
         self._unwritten.size_bytes += size_bytes
 
+    def clear(self, start: bytes, end: bytes) -> None:
+        """Delete the rows of `[start, end)`. Reads see that at once."""
+        self._unwritten.clear(start, end)
+        self._recent = {key: row for key, row in self._recent.items() if not start <= key < end}
+
     def write(self) -> None:
         """Write all changes in one batch. After StoreBusy they are still unwritten."""
-        changes = self._unwritten.changes
-        if not changes:
+        changes, cleared = self._unwritten.changes, self._unwritten.cleared
+        if not changes and not cleared:
             return
         batch = self._store.batch()
+        for start, end in cleared:
+            batch.delete_range(FAMILY, start, end)
         for key in sorted(changes):  # RocksDB inserts neighbours faster
             if (row := changes[key]) is None:
                 batch.delete(FAMILY, key)
@@ -100,14 +110,6 @@ class BufferedRows:
         self._store.write(batch)
         self._unwritten = Overlay()
         self._remember(changes)
-
-    def delete_range(self, start: bytes, end: bytes) -> None:
-        """Write all changes, and then delete the rows of `[start, end)`."""
-        self.write()
-        batch = self._store.batch()
-        batch.delete_range(FAMILY, start, end)
-        self._store.write(batch)
-        self._recent = {key: row for key, row in self._recent.items() if not start <= key < end}
 
     def _remember(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Empty rows, such as timers and the index, are left out: scans read them."""

@@ -170,6 +170,8 @@ class PartitionStore:
             if (row is None or len(row) > INLINE_BYTES_MAX) and self.format >= Format.SECOND:
                 beside[key], beside[result_key(key)] = split(key, row) if row else (None, None)
         changes = transaction.changes | beside if beside else transaction.changes
+        for start, end in transaction.cleared:
+            self._rows.clear(start, end)
         self._rows.change(changes, transaction.size_bytes)
         self._applied = applied
         self._unflushed_bytes += transaction.size_bytes
@@ -199,7 +201,7 @@ class PartitionStore:
             self._index.read_invoked(self.summaries)
             return
         if not self._index.has_begun:
-            self._rows.delete_range(tables.INDEX, tables.successor(tables.INDEX))
+            self._rows.clear(tables.INDEX, tables.successor(tables.INDEX))
         self._change_index(self._index.build(self.summaries, rows_max, self._applied))
         self._index_is_unflushed = True
 

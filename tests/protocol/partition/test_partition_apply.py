@@ -224,6 +224,34 @@ def test_a_transaction_reads_what_it_wrote(
     assert written.rows == after.rows
 
 
+KEYS = some.sampled_from([b"a", b"aa", b"ab", b"b", b"ba", b"c", b"d"])
+
+
+@given(
+    some.sets(KEYS),
+    some.lists(some.tuples(KEYS, KEYS) | some.builds(Mutation, KEYS, some.none() | KEYS)),
+    some.integers(1, 3),
+)
+def test_a_transaction_does_not_read_deleted_ranges(
+    stored: set[bytes], changes: list[tuple[bytes, bytes] | Mutation], rows_max: int
+) -> None:
+    """Goal: ranges and single rows change in their order. Method: delete row by row beside it."""
+    before, after = Rows(dict.fromkeys(stored, b"old")), Rows(dict.fromkeys(stored, b"old"))
+    transaction = Transaction(before)
+    for change in changes:
+        if isinstance(change, Mutation):
+            transaction.put([change])
+            after.write([change])
+        else:
+            start, end = sorted(change)
+            transaction.clear(start, end)
+            after.write([Mutation(key, None) for key in after.rows if start <= key < end])
+    assert list(tables.rows_between(transaction, b"", b"z", rows_max)) == sorted(after.rows.items())
+    assert all(transaction.get(key) == after.get(key) for key in stored)
+    before.write(transaction.mutations())
+    assert before.rows == after.rows
+
+
 @pytest.mark.parametrize(
     ("variable", "read"),
     [

@@ -1,12 +1,15 @@
-"""What an attempt replays, if the journal grows while it connects."""
+"""What an attempt replays, if the journal grows while the attempt opens."""
 
 from __future__ import annotations
+
+import asyncio
 
 from invocation_playground import Playground, becomes, ended, submit
 from worker_world import P0, World, run
 
+from restate_node.roles.worker.invoker import run as invocation_run
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles
 from restate_node.types.invocation_messages import NotifyInvocation
 from restate_node.types.invocations import Success
 from restate_node.types.journal import SignalName
@@ -35,5 +38,38 @@ def test_a_signal_that_comes_before_the_connection_is_replayed() -> None:
         assert play.services.exchange_count == 0, "the attempt is still connecting"
         assert (await ended(worker, call.id)).outcome == Success(b"done")
         assert len(attempts) == 1
+
+    run(main, 1)
+
+
+def test_a_long_journal_is_replayed_whole(monkeypatch) -> None:
+    """Goal: each entry once, in order, though the journal is read over several turns and grows
+    meanwhile. Method: tiny pages, a handler that fails after each step, and a stream of signals.
+    """
+    monkeypatch.setattr(invocation_run, "ENTRIES_PER_TURN_MAX", 2)
+    names = [str(number) for number in range(12)]
+    executed: list[str] = []
+
+    async def work(ctx: Conversation) -> bytes:
+        before = len(executed)
+        for name in names:
+            await ctx.run(lambda name=name: executed.append(name) or b"")
+            assert await ctx.signal(name) == Success(name.encode())
+            if len(executed) > before:
+                raise Stumbles("again")
+        return b"done"
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"Greeter/work": work})
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        call = play.call("Greeter", "work")
+        await submit(worker, call, wait=False)
+        for name in names:
+            signal = journal_codec.signal(SignalName(name), Success(name.encode()))
+            await worker.ask(NotifyInvocation(P0, call.id, signal))
+            await asyncio.sleep(0.01)
+        assert (await ended(worker, call.id)).outcome == Success(b"done")
+        assert executed == names
 
     run(main, 1)

@@ -12,6 +12,7 @@ from restate_node.protocol.partition.tables import (
     MACHINE,
     CorruptTable,
     Mutation,
+    rows_between,
     write_applied,
 )
 from restate_node.roles.worker.buffered_rows import (
@@ -97,6 +98,7 @@ def test_unwritten_rows_are_read_like_written_ones() -> None:
     async def main(host: Host) -> None:
         rows = BufferedRows(SimDisk(host.medium, host.process).open_store("rows", STORE_OPTIONS))
         rng, keys, model = Random(1), [b"%02d" % n for n in range(16)], dict[bytes, bytes | None]()
+        has_cleared = False
         for step in range(3000):
             change = {rng.choice(keys): rng.choice([None, None, b"", b"%d" % step])}
             rows.change(change)
@@ -104,14 +106,17 @@ def test_unwritten_rows_are_read_like_written_ones() -> None:
             start, end = sorted(rng.sample(keys, 2))
             if rng.random() < 0.1:
                 rows.write()
-            elif rng.random() < 0.01:
-                rows.delete_range(start, end)
+                has_cleared = False
+            elif rng.random() < 0.1:
+                rows.clear(start, end)
+                has_cleared = True  # a scan may end early at an unwritten range
                 model |= {key: None for key in keys if start <= key < end}
             assert rows.get(start) == model.get(start)
             count, reverse = rng.randint(1, 6), rng.random() < 0.5
             ordered = sorted(model.items(), reverse=reverse)
             page = [(key, row) for key, row in ordered if start <= key < end and row is not None]
-            assert rows.scan(start, end, rows_max=count, reverse=reverse) == page[:count]
+            found = rows.scan(start, end, rows_max=count, reverse=reverse)
+            assert found == page[: max(1, len(found)) if has_cleared else count]
             short = rows.scan(start, end, rows_max=count, reverse=reverse, bytes_max=8)
             assert short == page[: max(1, len(short))]
 
@@ -248,5 +253,36 @@ def test_what_was_written_last_is_read_as_it_is() -> None:
         assert len(rows) == len(names) - 1
         for name in names:
             assert store.get(name.encode()) == rows.get(name.encode())
+
+    run(main)
+
+
+def test_a_deleted_range_is_gone_with_its_transaction() -> None:
+    """Goal: for all readers, and after a crash. Method: its rows are in the database, in the cache
+    and unwritten. The store is busy at first, so the deletion stays in memory for a while.
+    """
+
+    def check(store: PartitionStore) -> None:
+        rows = [(b"a", b"1"), (b"b2", b"new"), (b"c", b"1")]
+        assert list(rows_between(store, b"a", b"d")) == rows
+        assert store.summaries.scan_back(b"a", b"b2", rows_max=9) == rows[:1]
+        assert store.summaries.scan_back(b"a", b"d", rows_max=1) == rows[-1:]
+        assert [store.get(key) for key in (b"b1", b"b2", b"b3")] == [None, b"new", None]
+
+    async def main(host: Host) -> None:
+        store = await host.open()
+        write(store, 1, a="1", b1="1", b2="1", c="1")
+        await store.flush()
+        write(store, 2, b3="1")
+        transaction = store.begin()
+        transaction.clear(b"b", b"c")
+        transaction.put([write_applied(P, Lsn(3)), Mutation(b"b2", b"new")])
+        host.medium.faults = DiskFaults(busy_probability=1.0)
+        store.commit(transaction)
+        check(store)
+        host.medium.faults = DiskFaults()
+        await store.flush()
+        check(store)
+        check(await host.crash())
 
     run(main)

@@ -86,8 +86,7 @@ def _write_state(
         case does.ClearState(name):
             machine.put(tables.write_state(owner, name, None))
         case does.ClearAllState():
-            names = [entry.name for entry in tables.state_of(machine.rows, owner)]
-            machine.put(*(tables.write_state(owner, name, None) for name in names))
+            machine.clear(tables.owner_prefix(tables.STATE, owner))
 
 
 def _read_state(

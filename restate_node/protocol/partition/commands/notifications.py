@@ -15,8 +15,14 @@ from restate_node.protocol.partition.invocation_table import (
     find_invocation,
     read_invocation,
 )
-from restate_node.protocol.partition.journal_table import without_journal
-from restate_node.protocol.partition.lifecycle import enqueue, forget, notify, respond, update
+from restate_node.protocol.partition.lifecycle import (
+    delete_journal,
+    enqueue,
+    forget,
+    notify,
+    respond,
+    update,
+)
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.outbox_table import numbers_to, write_message
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX
@@ -139,7 +145,7 @@ def _forget(machine: Machine, timer: Timer) -> None:
         return
     if timer.kind is TimerKind.FORGET_JOURNAL:
         if record.completed_at_ms + record.retention.journal_ms <= timer.at_ms:
-            machine.put(*without_journal(machine.rows, timer.invocation, record))
+            delete_journal(machine, timer.invocation, record)
             update(machine, timer.invocation, record, entries=0, commands=0)
     elif record.completed_at_ms + record.retention.outcome_ms <= timer.at_ms:
         forget(machine, timer.invocation, record)

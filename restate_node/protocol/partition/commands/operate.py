@@ -16,11 +16,11 @@ from restate_node.protocol.partition.journal_events import paused_by_hand
 from restate_node.protocol.partition.journal_table import (
     journal_of,
     read_notification,
-    without_journal,
     write_event,
 )
 from restate_node.protocol.partition.lifecycle import (
     complete,
+    delete_journal,
     forget,
     notify,
     run,
@@ -158,7 +158,7 @@ def _purge(machine: Machine, command: Operate, record: InvocationRecord) -> Cont
     if command.control is Control.PURGE:
         forget(machine, command.invocation, record)
     else:
-        machine.put(*without_journal(machine.rows, command.invocation, record))
+        delete_journal(machine, command.invocation, record)
         update(machine, command.invocation, record, entries=0, commands=0)
     return ControlStatus.DONE
 

@@ -5,8 +5,8 @@
     silent for the inactivity timeout ─▶ finish: asks the SDK to suspend
     silent for the abort timeout after that ─▶ abort
 
-The attempt reads the journal and begins to listen for stored entries in the same turn of the loop.
-So the SDK gets each entry once: in the replay, or as a notification.
+The attempt reads the end of the journal and begins to listen for stored entries in the same turn of
+the loop. So the SDK gets each entry once: in the replay, or as a notification.
 
 The session sees only references to large values: a `ValueCutter` takes the values out of what the
 SDK sends, and the `Sender` puts them into what the SDK gets.
@@ -206,14 +206,15 @@ class Attempt:
         days.
         """
         options = self._context.session_options
-        beginning = self._run.beginning(self._place)
+        ahead = await self._run.read_ahead()
+        beginning = self._run.beginning(self._place, ahead)
         while not self._memory.hold_now(size_bytes := _payload_bytes(beginning)):
             del beginning  # others need the memory, and the journal may change meanwhile
             await self._memory.hold(size_bytes)
-            beginning = self._run.beginning(self._place)
+            beginning = self._run.beginning(self._place, ahead)
         self.told = self._replayed = len(beginning.journal)
         self._session = session = Session(beginning, self._context.services.frames, options)
-        del beginning
+        del beginning, ahead
         self._last_activity = self._loop.time()
         self._context.timeouts.set(self._timeout_s(), self._look)
         await sender.open(session.opening())

@@ -26,6 +26,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.attempts import SessionBegin
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.invocations import RawInvocationId
+from restate_node.types.journal import Entry
 from restate_node.types.large_values import Piece
 from restate_node.types.options import InvokerOptions
 from restate_node.types.partitions import PartitionTable
@@ -82,8 +83,12 @@ class Run(Protocol):
     number: int
     memory: Share
 
-    def beginning(self, place: AttemptPlace) -> SessionBegin:
-        """Read the journal and the state, as they are now."""
+    async def read_ahead(self) -> list[Entry]:
+        """Read most of a long journal, and hold memory for it. Stored entries never change."""
+        ...
+
+    def beginning(self, place: AttemptPlace, ahead: list[Entry]) -> SessionBegin:
+        """Read the rest of the journal and the state, as they are now."""
         ...
 
     def report(self, progress: AttemptProgress) -> None:

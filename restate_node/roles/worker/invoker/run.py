@@ -36,7 +36,7 @@ from restate_node.protocol.partition.invocation_table import (
     read_invocation,
 )
 from restate_node.protocol.partition.journal_events import last_transient_error
-from restate_node.protocol.partition.journal_table import peek_entry, read_journal
+from restate_node.protocol.partition.journal_table import peek_entry, read_entries
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.value_table import size_of
@@ -76,6 +76,8 @@ HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
+ENTRIES_PER_TURN_MAX: Final = 1024
+"""A longer journal is read over several turns of the loop."""
 
 
 class RunIsOver(Exception):
@@ -246,14 +248,33 @@ class InvocationRun:
                 self._input = Entry(MessageType.INPUT_COMMAND, beginning)
         return self._trace
 
-    def beginning(self, place: AttemptPlace) -> SessionBegin:
+    async def read_ahead(self) -> list[Entry]:
         """See `Run`."""
-        record = self._known_record or self._record()
+        journal: list[Entry] = []
+        held_bytes = 0
+        while True:
+            stop = len(journal) + ENTRIES_PER_TURN_MAX
+            if (self._known_record or self._record()).entries <= stop:
+                return journal
+            page = read_entries(self._context.store, self.invocation, len(journal), stop)
+            assert page, "a journal has the entries that its record counts"
+            size_bytes = held_bytes + sum(len(entry.payload) for entry in page)
+            if self.memory.hold_now(size_bytes):
+                journal += page
+                held_bytes = size_bytes
+                await asyncio.sleep(0)
+            else:
+                del page  # others need the memory
+                await self.memory.hold(size_bytes)
+
+    def beginning(self, place: AttemptPlace, ahead: list[Entry]) -> SessionBegin:
+        """See `Run`."""
+        store, record = self._context.store, self._known_record or self._record()
         first, self._input = self._input, None
         if first is not None and record.entries == 1:
             journal = [first]
         else:
-            journal = read_journal(self._context.store, self.invocation, record.entries)
+            journal = ahead + read_entries(store, self.invocation, len(ahead), record.entries)
         state, is_partial = self._eager_state(record, place) if place.has_state else ((), False)
         return SessionBegin(
             self.invocation,
