@@ -40,6 +40,7 @@ ANSWER_WITHIN_S: Final = 180.0
 large = restate.Service("Large")
 kept = restate.VirtualObject("Kept")
 awakeables: SimpleQueue[str] = SimpleQueue()
+failed: set[str] = set()
 
 
 @large.handler()
@@ -107,6 +108,21 @@ async def read_lazily(ctx: restate.ObjectContext, _: int) -> bool:
     return await ctx.get("value", serde=BytesSerde()) == VALUE
 
 
+@kept.handler(enable_lazy_state=True, journal_retention=timedelta(0))
+async def fill(ctx: restate.ObjectContext, count: int) -> bool:
+    """The second attempt replays all entries. Then state and journal are deleted."""
+    for number in range(count):
+        ctx.set(str(number), number)
+        if number % 500 == 0:
+            await ctx.run_typed("stored", lambda: None)
+    await ctx.run_typed("stored", lambda: None)
+    if (invocation := ctx.request().id) not in failed:
+        failed.add(invocation)
+        raise RuntimeError("the first attempt fails")
+    ctx.clear_all()
+    return True
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """One node with 2 GB whose loop is watched closely, and its service."""
@@ -153,6 +169,7 @@ def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
         pytest.param("Large/step", b"0", b"true", id="step"),
         pytest.param("Kept/a/call", b"0", b"true", id="call"),
         pytest.param("Large/send", b"%d" % CALLS, b"true", id="many calls", marks=pytest.mark.slow),
+        pytest.param("Kept/c/fill", b"5000", b"true", id="long journal", marks=pytest.mark.slow),
     ],
 )
 def test_calls_leave_the_loop_free(

@@ -66,8 +66,8 @@ REPORT_BYTES_MAX: Final = 1024 * 1024
 """Entries that arrive together are reported in one record up to this size. A larger entry gets a
 record of its own, so that the log does not refuse it because of the entries beside it.
 """
-REPORT_ENTRIES_MAX: Final = 32
-"""A replica applies a report in one go, and an entry, such as a call, takes up to 0.2 ms."""
+REPORT_ENTRIES_MAX: Final = 16
+"""A replica applies a report in one go, and an entry, such as a call, takes up to 0.5 ms."""
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""

@@ -76,7 +76,7 @@ HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
-ENTRIES_PER_TURN_MAX: Final = 1024
+ENTRIES_PER_TURN_MAX: Final = 512
 """A longer journal is read over several turns of the loop."""
 
 
