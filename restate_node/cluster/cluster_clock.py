@@ -14,9 +14,7 @@ class ClusterClock:
     def __init__(self, own: Clock, skews: ClockSkews) -> None:
         self._own = own
         self._skews = skews
+        self.monotonic = own.monotonic
 
     def unix_ms(self) -> int:
-        return self._skews.cluster_ms(self._own.unix_ms(), self._own.monotonic())
-
-    def monotonic(self) -> float:
-        return self._own.monotonic()
+        return self._skews.cluster_ms(self._own.unix_ms(), self.monotonic())

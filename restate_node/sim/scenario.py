@@ -16,7 +16,7 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from restate_node.roles.worker import log_trimmer, replay, snapshots
+from restate_node.roles.worker import buffered_rows, log_trimmer, replay, snapshots
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.sim.load import Load
 from restate_node.types.options import DurabilityMode
@@ -57,9 +57,14 @@ class Pace:
     durability: float = 0.8
 
     def substitutions(self) -> list[Substitution]:
-        """Replace constants of the product during a run."""
+        """Replace constants of the product during a run. Its partitions have few records, so their
+        buffers and turns are small, too.
+        """
         return [
             replaced(replay, "FLUSH_INTERVAL_S", self.flush),
+            replaced(replay, "FULL_SLICES_PER_TURN_MAX", 1),
+            replaced(buffered_rows, "UNWRITTEN_ROWS_MAX", 192),
+            replaced(buffered_rows, "UNWRITTEN_BYTES_MAX", 128 * 1024),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
             replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_look),
             replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),

@@ -26,8 +26,9 @@ from restate_node.protocol.partition.tables import KIND_BYTES, MACHINE, rows_of
 from restate_node.runtime.ports import KeyValueStore
 
 FAMILY: Final = "data"
-UNWRITTEN_ROWS_MAX: Final = 192
-UNWRITTEN_BYTES_MAX: Final = 128 * 1024
+UNWRITTEN_ROWS_MAX: Final = 768
+"""Most calls of a busy partition begin and end between two writes, so they are written once."""
+UNWRITTEN_BYTES_MAX: Final = 256 * 1024
 RECENT_ROWS_MAX: Final = 768
 RECENT_ROW_BYTES_MAX: Final = 1024
 SCAN_BYTES_MAX: Final = 4 * 1024 * 1024

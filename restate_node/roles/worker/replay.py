@@ -1,7 +1,7 @@
 """Applies the log of a partition to its store: first what the store lacks, then each new record.
 
     reader ─▶ run of records ─▶ slices ─▶ Transaction ─▶ store ─▶ effects
-                                  └─ the loop gets a turn between them
+                                  └─ `replay_turns` says when other tasks run between them
 
     find_target    where the log ended when this began: behind it the replica is catching up
     keep_flushed   makes the store durable, by time and by bytes
@@ -42,8 +42,9 @@ from restate_node.wire.wal import decode_record, format_of_record
 logger = structlog.get_logger(__name__)
 
 READ_BYTES_MAX: Final = 1024 * 1024
-SLICE_S_MAX: Final = 0.005
-"""The loop gets a turn when records have taken this long; to write them takes as long again."""
+SLICE_S_MAX: Final = 0.003
+FULL_SLICES_PER_TURN_MAX: Final = 16
+"""Bounds a turn where work takes no time, as under a virtual clock."""
 FLUSH_INTERVAL_S: Final = 15.0
 FLUSH_BYTES: Final = 16 * 1024 * 1024
 GOLDEN_RATIO: Final = 1.618034
@@ -71,8 +72,8 @@ class Replay:
         self._began_at = store.applied
         self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
         self._flush_early = asyncio.Event()
-        self._time_left_s = SLICE_S_MAX
-        """It lasts over several runs, because the reader need not wait between them."""
+        self._full_slices = 0
+        """It counts over several runs, because the reader need not wait between them."""
         self.target_tail: Watch[Lsn | None] = Watch(None)
         """The tail of the log soon after the start; None until it was found."""
         self.applied_at_ms: int | None = None
@@ -111,17 +112,19 @@ class Replay:
         expected = self._store.applied + 1
         assert run.first == expected, f"the log delivered LSN {run.first} instead of {expected}"
         rest = enumerate(records.iterate(run.batch.body), run.first)
-        left = run.batch.count
+        left, clock, turns = run.batch.count, self._context.clock, self._context.replay_turns
         while left > 0:
-            transaction = self._store.begin()
+            began_s, transaction = clock.monotonic(), self._store.begin()
             count, effects = self._apply_slice(rest, transaction)
-            while not self._commit(transaction):  # noqa: ASYNC110, a store has no event for it
+            while not self._commit(transaction):
                 await asyncio.sleep(BUSY_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+                began_s = clock.monotonic()
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
-            if self._time_left_s <= 0:
-                self._time_left_s = SLICE_S_MAX
-                await asyncio.sleep(0)
+            is_spent = turns.spend(clock.monotonic() - began_s)
+            if is_spent or self._full_slices >= FULL_SLICES_PER_TURN_MAX:
+                self._full_slices = 0
+                await turns.next_turn()
 
     def _apply_slice(
         self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction
@@ -135,6 +138,7 @@ class Replay:
             context.services.meters.summaries,
         )
         count, size_bytes, now_s = 0, 0, clock.monotonic()
+        due_s = now_s + SLICE_S_MAX
         for lsn, record in rest:
             envelope = decode_record(record)
             if not isinstance(envelope, Envelope):
@@ -143,13 +147,11 @@ class Replay:
             effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
             began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
             summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
-            self._time_left_s -= now_s - began_s
             count += 1
             size_bytes += len(record)
-            is_full = count >= options.command_batch_records_max
+            is_full = count >= options.command_batch_records_max or now_s >= due_s
             if is_full or size_bytes >= options.command_batch_bytes_max:
-                self._time_left_s = 0.0
-            if self._time_left_s <= 0:
+                self._full_slices += 1
                 break
         return count, effects
 

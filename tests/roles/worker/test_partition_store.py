@@ -19,6 +19,7 @@ from restate_node.roles.worker.buffered_rows import (
     RECENT_ROW_BYTES_MAX,
     RECENT_ROWS_MAX,
     UNWRITTEN_BYTES_MAX,
+    UNWRITTEN_ROWS_MAX,
     BufferedRows,
 )
 from restate_node.roles.worker.partition_store import (
@@ -35,6 +36,7 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.offsets import Lsn
 
 P = PartitionId(3)
+OTHER_ROWS = max(UNWRITTEN_ROWS_MAX, RECENT_ROWS_MAX) + 1
 
 
 class Host:
@@ -81,7 +83,7 @@ def test_rows_of_the_state_machine_stay_in_memory() -> None:
         write(store, 1, fsa="1", fsb="2")
         await store.flush()
         store = await host.crash()
-        write(store, 2, fsb=None, **{f"st{number}": "x" for number in range(RECENT_ROWS_MAX + 1)})
+        write(store, 2, fsb=None, **{f"st{number}": "x" for number in range(OTHER_ROWS)})
         await store.close()
         assert (store.get(MACHINE + b"a"), store.get(MACHINE + b"b")) == (b"1", None)
         with pytest.raises(StoreError):
@@ -245,7 +247,7 @@ def test_what_was_written_last_is_read_as_it_is() -> None:
 
     async def main(host: Host) -> None:
         store = await host.open()
-        names = [f"de{number:04}" for number in range(RECENT_ROWS_MAX + 20)]
+        names = [f"de{number:04}" for number in range(OTHER_ROWS + 20)]
         write(store, 1, **dict.fromkeys(names, "old"))
         changed = {names[0]: "new", names[-1]: "new", names[-2]: None}
         write(store, 2, **changed, **{names[-3]: "x" * (RECENT_ROW_BYTES_MAX + 1)})

@@ -10,7 +10,7 @@ from worker_world import P0, Worker, World, run
 
 from restate_node.protocol.partition import tables
 from restate_node.roles.worker.partition_store import PartitionStore, store_path
-from restate_node.roles.worker.replay import FLUSH_INTERVAL_S
+from restate_node.roles.worker.replay import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.medium import DiskFaults
 from restate_node.types.data_format import Format, NewerFormat
@@ -294,7 +294,7 @@ def test_a_failing_disk_is_survived() -> None:
 
 def test_replay_leaves_turns_to_others() -> None:
     """Goal: a long log does not hold the loop. Method: count the turns that others get while a run
-    of 3000 records, delivered at once, is applied in slices of 32."""
+    of 3000 records, delivered at once, is applied in slices of 32. Work takes no time here."""
 
     async def main(world: World) -> None:
         world.logs.run_records_max = 3000
@@ -311,6 +311,6 @@ def test_replay_leaves_turns_to_others() -> None:
         world.logs.on_read = count
         await world.order(None)
         await world.caught_up(one)
-        assert turns >= 3000 // 32
+        assert turns > 3000 // (32 * FULL_SLICES_PER_TURN_MAX)
 
     run(main, options=WorkerOptions())
