@@ -82,16 +82,16 @@ def journal_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[Jou
         yield decode_entry(key, value)[1]
 
 
-def read_entries(
-    tables: TableReader, invocation: RawInvocationId, start: int, stop: int
+def read_journal(
+    tables: TableReader, invocation: RawInvocationId, length: int, start: int = 0
 ) -> list[Entry]:
-    """The entries `[start, stop)`. Most journals are short, and a scan costs as much as several
-    rows that are read one by one.
+    """The entries `[start, length)`. Most journals are short, and a scan costs as much as
+    several rows that are read one by one.
     """
-    if stop - start <= POINT_READS_MAX:
-        found = (read_entry(tables, invocation, index) for index in range(start, stop))
+    if length - start <= POINT_READS_MAX:
+        found = (read_entry(tables, invocation, index) for index in range(start, length))
         return [entry for entry in found if entry is not None]
-    rows = rows_between(tables, _entry_key(invocation, start), _entry_key(invocation, stop))
+    rows = rows_between(tables, _entry_key(invocation, start), _entry_key(invocation, length))
     return [decode_entry(key, value)[1].entry for key, value in rows]
 
 

@@ -36,7 +36,7 @@ from restate_node.protocol.partition.invocation_table import (
     read_invocation,
 )
 from restate_node.protocol.partition.journal_events import last_transient_error
-from restate_node.protocol.partition.journal_table import peek_entry, read_entries
+from restate_node.protocol.partition.journal_table import peek_entry, read_journal
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.value_table import size_of
@@ -256,7 +256,7 @@ class InvocationRun:
             stop = len(journal) + ENTRIES_PER_TURN_MAX
             if (self._known_record or self._record()).entries <= stop:
                 return journal
-            page = read_entries(self._context.store, self.invocation, len(journal), stop)
+            page = read_journal(self._context.store, self.invocation, stop, len(journal))
             assert page, "a journal has the entries that its record counts"
             size_bytes = held_bytes + sum(len(entry.payload) for entry in page)
             if self.memory.hold_now(size_bytes):
@@ -274,7 +274,7 @@ class InvocationRun:
         if first is not None and record.entries == 1:
             journal = [first]
         else:
-            journal = ahead + read_entries(store, self.invocation, len(ahead), record.entries)
+            journal = ahead + read_journal(store, self.invocation, record.entries, len(ahead))
         state, is_partial = self._eager_state(record, place) if place.has_state else ((), False)
         return SessionBegin(
             self.invocation,
