@@ -7,10 +7,13 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
 import uvloop
 
+from restate_node.runtime.real import loop as loop_module
 from restate_node.runtime.real.loop import (
     LoopStall,
     LoopWatchdog,
@@ -56,6 +59,29 @@ async def test_a_stall_is_reported_with_its_culprit(
     assert hold.__name__ in stall.stack
     assert stall.cause is cause
     assert watchdog.stalls[cause] >= 1
+
+
+@pytest.mark.parametrize("after_reading", range(2, 10))
+async def test_a_stall_inside_a_tick_is_reported(
+    after_reading: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: no time is lost between two intervals. Method: the clocks stand still, and both jump
+    after one of the watchdog's readings, as if a signal handler or the garbage collector had run.
+    """
+    readings, loop_thread = count(), threading.get_ident()
+
+    def read() -> float:
+        return float(threading.get_ident() == loop_thread and next(readings) >= after_reading)
+
+    monkeypatch.setattr(loop_module, "time", SimpleNamespace(monotonic=read, thread_time=read))
+    reported: asyncio.Future[LoopStall] = asyncio.get_running_loop().create_future()
+    watchdog = LoopWatchdog(lambda stall: reported.done() or reported.set_result(stall), QUICK)
+    watchdog.start()
+    try:
+        async with asyncio.timeout(5):
+            assert (await reported).cause is StallCause.WORK
+    finally:
+        watchdog.stop()
 
 
 async def test_a_stall_keeps_no_values() -> None:

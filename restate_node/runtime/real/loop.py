@@ -145,16 +145,20 @@ class LoopWatchdog:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
-        delay = self._options.tick_ms / 1000
-        self._due, self._used_s = time.monotonic() + delay, time.thread_time()
+    def _schedule(self, loop: asyncio.AbstractEventLoop) -> float:
+        """Begin an interval, and return the time of its start."""
+        self._used_s = time.thread_time()
+        now, delay = time.monotonic(), self._options.tick_ms / 1000
+        self._due = now + delay
         self._timer = loop.call_later(delay, self._tick, loop)
+        return now
 
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
-        late_ms, late_ms_max = (time.monotonic() - self._due) * 1000, self._options.late_ms_max
-        used_ms = (time.thread_time() - self._used_s) * 1000
+        """The next interval begins before this one is measured, so no time lies between them."""
+        due, used_s, late_ms_max = self._due, self._used_s, self._options.late_ms_max
+        late_ms = (self._schedule(loop) - due) * 1000
+        used_ms = (time.thread_time() - used_s) * 1000
         stack, self._stack = self._stack, ""
-        self._schedule(loop)
         self.lag.observe(max(0.0, late_ms / 1000))
         if late_ms > late_ms_max:
             cause = StallCause.WORK if used_ms > late_ms_max else StallCause.WAITING
