@@ -14,8 +14,8 @@ from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.roles.worker.drain_pace import DrainPace
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.log import Log
-from restate_node.roles.worker.replay_turns import ReplayTurns
 from restate_node.roles.worker.snapshot_repository import SnapshotRepository
+from restate_node.roles.worker.turn_budget import TurnBudget
 from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.data_format import HIGHEST_FORMAT
@@ -84,7 +84,7 @@ class WorkerContext:
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor completes the index of its store."""
     drain_pace: DrainPace = field(default_factory=DrainPace)
-    replay_turns: ReplayTurns = field(default_factory=ReplayTurns)
+    turn_budget: TurnBudget = field(default_factory=TurnBudget)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))
     """Held while a processor exports and uploads a snapshot."""
     downloading: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(DOWNLOADS_MAX))

@@ -35,6 +35,7 @@ logger = structlog.get_logger(__name__)
 
 MESSAGES_MAX: Final = 128
 """The limit for messages that are sent and not yet committed."""
+MESSAGES_PER_TURN_MAX: Final = 32
 RETRY_PAUSE_S: Final = 0.2
 ROOM_PAUSE_S: Final = 0.005
 """Between two checks whether the other log has room."""
@@ -84,7 +85,7 @@ class Outbox:
             self._appenders.clear()
 
     async def _send(self, group: asyncio.TaskGroup) -> None:
-        room = MESSAGES_MAX - len(self._under_way)
+        room = min(MESSAGES_MAX - len(self._under_way), MESSAGES_PER_TURN_MAX)
         if room <= 0:
             return
         for number, message in messages_from(self._store, self._next, room):
@@ -98,6 +99,7 @@ class Outbox:
             appender.submit(batch, lambda result, number=number: self._committed(number, result))
         if messages_from(self._store, self._next, 1):
             self._look.set()
+            await asyncio.sleep(0)
 
     async def _send_pieces(
         self, appender: LogAppender, number: int, message: OutboxMessage, value: LargeValue

@@ -15,7 +15,6 @@ invocation passes.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 from restate_node.protocol.partition import tables
@@ -133,6 +132,11 @@ class PartitionStore:
         return self._unflushed_bytes
 
     @property
+    def is_full(self) -> bool:
+        """Whether the next commit has to `write` first."""
+        return self._rows.is_full
+
+    @property
     def index(self) -> InvocationIndex:
         """For reading until the next commit; `build_index` completes it."""
         self._update_index()
@@ -160,7 +164,7 @@ class PartitionStore:
         applied = tables.read_applied(transaction, self._partition)
         assert applied > self._applied, f"applied LSN would move from {self._applied} to {applied}"
         if self._rows.is_full:
-            self._write()
+            self.write()
         beside: dict[bytes, bytes | None] = {}
         for key, row in transaction.changes.items():
             if key[:KIND_BYTES] != INVOCATION:
@@ -175,11 +179,9 @@ class PartitionStore:
         self._rows.change(changes, transaction.size_bytes)
         self._applied = applied
         self._unflushed_bytes += transaction.size_bytes
-        if self._rows.is_full:
-            with suppress(StoreBusy):  # the next commit or flush has to wait
-                self._write()
 
-    def _write(self) -> None:
+    def write(self) -> None:
+        """Move the buffered rows to the database. Raises StoreError, as `commit` does."""
         self._update_index()
         self._rows.write()
 
@@ -196,7 +198,7 @@ class PartitionStore:
 
     def build_index(self, rows_max: int) -> None:
         """Index up to `rows_max` more invocations. Raises StoreError, as `commit` does."""
-        self._write()
+        self.write()
         if self._index.is_built:
             self._index.read_invoked(self.summaries)
             return
@@ -212,7 +214,7 @@ class PartitionStore:
             return
         while True:
             try:
-                self._write()
+                self.write()
                 break
             except StoreBusy:
                 await asyncio.sleep(BUSY_PAUSE_S)

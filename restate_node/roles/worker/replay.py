@@ -1,7 +1,7 @@
 """Applies the log of a partition to its store: first what the store lacks, then each new record.
 
     reader ─▶ run of records ─▶ slices ─▶ Transaction ─▶ store ─▶ effects
-                                  └─ `replay_turns` says when other tasks run between them
+                                  └─ `turn_budget` says when other tasks run between them
 
     find_target    where the log ended when this began: behind it the replica is catching up
     keep_flushed   makes the store durable, by time and by bytes
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import structlog
@@ -43,6 +44,8 @@ logger = structlog.get_logger(__name__)
 
 READ_BYTES_MAX: Final = 1024 * 1024
 SLICE_S_MAX: Final = 0.003
+WRITE_S: Final = 0.008
+"""How long a slow core takes to write a full buffer."""
 FULL_SLICES_PER_TURN_MAX: Final = 16
 """Bounds a turn where work takes no time, as under a virtual clock."""
 FLUSH_INTERVAL_S: Final = 15.0
@@ -112,8 +115,9 @@ class Replay:
         expected = self._store.applied + 1
         assert run.first == expected, f"the log delivered LSN {run.first} instead of {expected}"
         rest = enumerate(records.iterate(run.batch.body), run.first)
-        left, clock, turns = run.batch.count, self._context.clock, self._context.replay_turns
+        left, clock, budget = run.batch.count, self._context.clock, self._context.turn_budget
         while left > 0:
+            await budget.room_for(SLICE_S_MAX)
             began_s, transaction = clock.monotonic(), self._store.begin()
             count, effects = self._apply_slice(rest, transaction)
             while not self._commit(transaction):
@@ -121,10 +125,21 @@ class Replay:
                 began_s = clock.monotonic()
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
-            is_spent = turns.spend(clock.monotonic() - began_s)
-            if is_spent or self._full_slices >= FULL_SLICES_PER_TURN_MAX:
+            budget.spend(clock.monotonic() - began_s)
+            if self._store.is_full:
+                await self._write()
+            if self._full_slices >= FULL_SLICES_PER_TURN_MAX:
                 self._full_slices = 0
-                await turns.next_turn()
+                await asyncio.sleep(0)
+
+    async def _write(self) -> None:
+        """Write the store's buffer. That is the longest step, so it needs most of a turn."""
+        clock, budget = self._context.clock, self._context.turn_budget
+        await budget.room_for(WRITE_S)
+        began_s = clock.monotonic()
+        with suppress(StoreBusy):  # the next commit or flush has to wait
+            self._store.write()
+        budget.spend(clock.monotonic() - began_s)
 
     def _apply_slice(
         self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction

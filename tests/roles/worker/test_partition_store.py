@@ -84,6 +84,7 @@ def test_rows_of_the_state_machine_stay_in_memory() -> None:
         await store.flush()
         store = await host.crash()
         write(store, 2, fsb=None, **{f"st{number}": "x" for number in range(OTHER_ROWS)})
+        store.write()
         await store.close()
         assert (store.get(MACHINE + b"a"), store.get(MACHINE + b"b")) == (b"1", None)
         with pytest.raises(StoreError):
