@@ -64,7 +64,7 @@ class SqlTable:
 
     name: str
     source: Source
-    columns: tuple[Column, ...]
+    columns: tuple[Column, ...] = field(hash=False)
     id_column: str | None = None
     service_column: str | None = None
     key_column: str | None = None
@@ -91,7 +91,7 @@ class SqlTable:
         assert values.keys() <= self.known, (
             f"{self.name} has no column {sorted(values.keys() - self.known)}"
         )
-        return [values.get(name) for name in (self.names if columns is None else columns)]
+        return list(map(values.get, self.names if columns is None else columns))
 
     def ordered(self, names: frozenset[str]) -> tuple[str, ...]:
         """These columns, in the order of the table."""

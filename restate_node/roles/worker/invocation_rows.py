@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -48,6 +49,7 @@ from restate_node.types.rules import queue_id_text
 Values = Mapping[str, Any]
 Wanted = frozenset[str]
 """The columns that the query reads; others may be left out."""
+_Column = Callable[[RawInvocationId, InvocationRecord], Any]
 
 
 class Tables(IndexReader, Protocol):
@@ -79,7 +81,7 @@ def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Val
     record = decode_invocation(invocation, raw)
     if record.is_forgotten:
         return None
-    run = view.invoker.find(invocation) if wanted & _LIVE else None
+    run = view.invoker.find(invocation)
     values = _stored(invocation, record, wanted)
     if record.stage is Stage.PAUSED and wanted & _ATTEMPTS:
         failure = failure_of_pause(view.store, invocation, record)
@@ -123,10 +125,15 @@ def state_values(view: View, key: bytes, _: bytes, wanted: Wanted) -> Values | N
 def _stored(
     invocation: RawInvocationId, record: InvocationRecord, wanted: Wanted
 ) -> dict[str, Any]:
-    return {name: _STORED[name](invocation, record) for name in wanted if name in _STORED}
+    return {name: column(invocation, record) for name, column in _stored_columns(wanted)}
 
 
-def _of_caller(read: Callable[[Any], Any]) -> Callable[[Any, InvocationRecord], Any]:
+@lru_cache(maxsize=16)
+def _stored_columns(wanted: Wanted) -> list[tuple[str, _Column]]:
+    return [(name, column) for name, column in _STORED.items() if name in wanted]
+
+
+def _of_caller(read: Callable[[Any], Any]) -> _Column:
     """A column that only calls of other handlers have."""
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
@@ -136,7 +143,7 @@ def _of_caller(read: Callable[[Any], Any]) -> Callable[[Any, InvocationRecord], 
     return column
 
 
-def _of_point(read: Callable[[AwaitPoint], Any]) -> Callable[[Any, InvocationRecord], Any]:
+def _of_point(read: Callable[[AwaitPoint], Any]) -> _Column:
     """A column that only suspended invocations have."""
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
@@ -193,7 +200,7 @@ def _future_json(point: AwaitPoint) -> str:
     return msgspec.json.encode({name: singles}).decode()
 
 
-_STORED: Final[Mapping[str, Callable[[RawInvocationId, InvocationRecord], Any]]] = {
+_STORED: Final[Mapping[str, _Column]] = {
     "partition_key": lambda i, _: partition_key_of_id(i),
     "id": lambda i, _: id_text(i),
     "canonical_id": canonical_id,
@@ -242,8 +249,6 @@ _STORED: Final[Mapping[str, Callable[[RawInvocationId, InvocationRecord], Any]]]
 # ---------------------------------------------------------------- attempts
 
 _ATTEMPTS: Final = frozenset(sql.SYS_INVOCATION_STATE.names) - {"partition_key", "id", "in_flight"}
-_LIVE: Final = _ATTEMPTS | {"status"}
-"""The columns that need the invoker's state."""
 
 
 def status_of(record: InvocationRecord, run: InvocationRun | None) -> str:

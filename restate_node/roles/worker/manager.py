@@ -28,7 +28,11 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.introspection import TABLES_WITH_VALUES, write_large_texts
+from restate_node.roles.worker.introspection import (
+    PAGE_S_MAX,
+    TABLES_WITH_VALUES,
+    write_large_texts,
+)
 from restate_node.roles.worker.log_trimmer import LedPartition, LogTrimmer
 from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.partition_store import PartitionStore
@@ -75,6 +79,8 @@ from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
+SHORT_LIST_ROWS_MAX: Final = 64
+"""The pages of a list begin small and grow. Up to this size they are read without pauses."""
 ACTIVATION_PAUSE_S: Final = 0.5
 
 
@@ -233,17 +239,20 @@ class PartitionManager:
         reply(self._processor(request.partition).work.schedules.read(request))
 
     async def _serve_read_rows(self, _: Peer, request: ReadRows) -> Rows:
-        """Read one page at a time. After each page but the first of a query, pause for as long as
-        it took: queries may read for minutes, and other requests need the loop. Short lists need
-        only first pages. Cancellation-safe: nothing is changed.
+        """Read one page at a time. After each page of a long scan, pause for as long as it took:
+        queries may read for minutes, and other requests need the loop. Cancellation-safe: nothing
+        is changed.
         """
+        clock, budget = self._context.clock, self._context.turn_budget
         async with self._reading:
-            began_s = self._context.clock.monotonic()
+            await budget.room_for(PAGE_S_MAX)
+            began_s = clock.monotonic()
             page = self._processor(request.partition).work.read_rows(request)
+            budget.spend(clock.monotonic() - began_s)
             if request.table in TABLES_WITH_VALUES:
                 await write_large_texts(page)
-            took_s = self._context.clock.monotonic() - began_s
-            await asyncio.sleep(took_s if request.after else 0)
+            if request.after and request.rows_max > SHORT_LIST_ROWS_MAX:
+                await asyncio.sleep(clock.monotonic() - began_s)
         return page
 
     def _processor(self, number: PartitionId) -> PartitionProcessor:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from itertools import repeat
 from typing import Any
 
@@ -33,6 +34,7 @@ def type_of(column: Column, is_wide: bool) -> DataType:
     return (_WIDE if is_wide else _NARROW).get(column.type, _NARROW[column.type])
 
 
+@lru_cache(maxsize=64)
 def schema_of(table: SqlTable) -> Schema:
     """The Arrow schema of a table."""
     return pa.schema([(c.name, type_of(c, table.is_wide)) for c in table.columns])

@@ -25,6 +25,7 @@ from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import cache
 from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
@@ -93,6 +94,7 @@ class _End(Enum):
     END = 0
 
 
+@cache
 def has_sql_packages() -> bool:
     """Whether the packages for SQL are installed. Does not import them."""
     return all(find_spec(package) is not None for package in SQL_PACKAGES)

@@ -14,6 +14,7 @@ import io
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from operator import methodcaller
 from typing import Any, Final
 
 import msgspec
@@ -96,6 +97,8 @@ def rows_of(batch: RecordBatch) -> Iterator[dict[str, Any]]:
 
 def _converter(kind: DataType) -> Convert:
     types = pa.types
+    if types.is_large_string(kind) or types.is_string(kind) or types.is_integer(kind):
+        return methodcaller("to_pylist")
     if types.is_timestamp(kind):
         return _moments(kind.unit, "Z" if kind.tz else "")
     if types.is_duration(kind):

@@ -33,8 +33,10 @@ FIRST_ROWS: Final = 2
 """More than the expected share of a partition, since shares differ."""
 ROW_BYTES_MAX: Final = 256 * 1024
 """The size limit for rows that are read in pages."""
-GROWTH: Final = 4
+GROWTH: Final = 2
 """A partition's next page grows by this factor if it had more rows than expected."""
+PORTION_ROWS_MAX: Final = 256
+"""A sorted scan collects up to this many rows for its reader, whose cost is mostly per portion."""
 
 ReadPage = Callable[[ReadRows], Awaitable[Rows]]
 """Raises RowsUnavailable. The rows have the requested columns."""
@@ -132,6 +134,7 @@ class _Part:
         self.read: ReadRows | None = read
         """The next read; None if no rows follow `rows`."""
         self.rows: deque[list[Any]] = deque()
+        self.merged_count = 0
 
 
 class SortedScan:
@@ -151,19 +154,28 @@ class SortedScan:
         self._newest_first = reading in (Reading.NEWEST_FIRST, Reading.LAST_CHANGED_FIRST)
         is_changed = reading in (Reading.LAST_CHANGED_FIRST, Reading.FIRST_CHANGED_FIRST)
         self._time = columns.index("modified_at" if is_changed else "created_at")
+        self._merged_count = 0
+        self._portion_rows = min(first + 1, PORTION_ROWS_MAX)
+        """One more row shows the reader that no other has the time of its last one."""
         share = FIRST_ROWS + first // len(reads)
         self._parts = [_Part(replace(read, rows_max=share)) for read in reads]
 
     async def next_rows(self) -> list[list[Any]] | None:
-        while due := [part for part in self._parts if part.read is not None and not part.rows]:
-            await self._fill(due[:PAGES_AT_ONCE_MAX])
-        return self._merged() or None
+        rows: list[list[Any]] = []
+        while len(rows) < self._portion_rows and (merged := await self._next_merged()):
+            rows += merged
+        return rows or None
 
     def close(self) -> None:
         self._parts = []
 
+    async def _next_merged(self) -> list[list[Any]]:
+        while due := [part for part in self._parts if part.read is not None and not part.rows]:
+            await self._fill(due[:PAGES_AT_ONCE_MAX])
+        return self._merged()
+
     async def _fill(self, parts: list[_Part]) -> None:
-        reads = [part.read for part in parts if part.read is not None]
+        reads = [self._sized(part, part.read) for part in parts if part.read is not None]
         pages = await read_pages(self._read_page, reads, is_exact=True)
         for part, read, page in zip(parts, reads, pages, strict=True):
             part.rows.extend(page.rows)
@@ -171,6 +183,11 @@ class SortedScan:
             part.read = None
             if page.after is not None:
                 part.read = replace(read, after=page.after, rows_max=rows_max)
+
+    def _sized(self, part: _Part, read: ReadRows) -> ReadRows:
+        """Expect that the partition keeps its share: a series of calls goes to one partition."""
+        expected = self._portion_rows * part.merged_count // max(1, self._merged_count)
+        return read if expected <= read.rows_max else replace(read, rows_max=expected)
 
     def _merged(self) -> list[list[Any]]:
         """Merge rows for as long as every unfinished partition has one in memory."""
@@ -181,6 +198,8 @@ class SortedScan:
             _, at = heads[0]
             part = self._parts[at]
             merged.append(part.rows.popleft())
+            part.merged_count += 1
+            self._merged_count += 1
             if part.rows:
                 heapreplace(heads, (self._place(part), at))
             elif part.read is not None:
