@@ -7,6 +7,7 @@
     NotifyInvocation    send it a signal: complete an awakeable, or cancel it
     ControlInvocation   kill, pause, resume, purge, restart
     ReadRows            read rows of one table of the partition, for queries
+    ReadBounds          tell where the sorted lists of several partitions begin
 
 All requests are idempotent by the id of the invocation. So a caller that gets no answer sends the
 request again, to the current leader. A node that does not lead the partition answers NOT_READY.
@@ -289,3 +290,17 @@ class Rows(_Message, frozen=True):
     columns, in the order of the table.
     """
     large_row_bytes: int = 0
+
+
+class ReadBounds(_Message, frozen=True):
+    """Ask one node about all the partitions that it leads. Each read has an order of time."""
+
+    reads: tuple[ReadRows, ...]
+
+
+class Bounds(_Message, frozen=True):
+    """For each partition, a time that no row of its read comes before, in the order of the read. A
+    partition is missing if the node does not lead it, or has no index of it.
+    """
+
+    times_ms: dict[PartitionId, int]

@@ -113,6 +113,7 @@ METHODS: tuple[Method, ...] = (
     _row(95, invocations.SubmitPiece, processors.Proposed, Swimlane.INGRESS),
     _row(96, invocations.ReadPiece, invocations.PieceRead, Swimlane.READ),
     _row(97, invocations.NotifyInPieces, invocations.Controlled, Swimlane.INGRESS),
+    _row(98, invocations.ReadBounds, invocations.Bounds, Swimlane.READ),
     _row(105, rules.SyncRules, rules.RulesSynced, Swimlane.GENERAL),
     _row(106, rules.PauseQueue, processors.Proposed, Swimlane.INGRESS),
     _row(110, schedules.SubmitScheduleChange, schedules.ScheduleChanged, Swimlane.INGRESS),

@@ -8,7 +8,7 @@ The index has the stored stages. Only the leader's invoker knows which invocatio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from restate_node.protocol.partition.invocation_groups import (
     members,
     one_of_each_key,
 )
+from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import (
     INVOCATION,
     Stage,
@@ -35,7 +36,13 @@ from restate_node.roles.worker.invocation_rows import (
     status_of_run,
     status_values,
 )
-from restate_node.types.introspection import COUNTED_COLUMNS, SYS_INVOCATION, SqlTable
+from restate_node.types.introspection import (
+    COUNTED_COLUMNS,
+    LISTED_TABLES,
+    PARTITION_TABLES,
+    SYS_INVOCATION,
+    SqlTable,
+)
 from restate_node.types.invocation_messages import Reading, ReadRows, Rows
 from restate_node.types.invocations import RawInvocationId, id_text
 
@@ -75,7 +82,7 @@ def read_listed(
     if not view.index.is_complete or request.invocation is not None or request.key is not None:
         return None
     known = view.index.groups
-    groups = {t: g for t, g in known.items() if g.size and _fits(t, g, table, request)}
+    groups = _fitting(known, table, request)
     if request.reading in _COUNTING:
         counted = _COUNTING[request.reading](view, table, groups, wanted)
         if counted is None:
@@ -92,6 +99,26 @@ def read_listed(
             return None
         request = replace(request, reading=Reading.NEWEST_FIRST)
     return _by_time(view, table, list(groups.values()), request, wanted, is_late)
+
+
+def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
+    """A time that no row comes before, in the requested order; None if the index cannot tell. This
+    reads no row.
+    """
+    order = _ORDERS.get(request.reading)
+    if order is None or request.table not in LISTED_TABLES or not index.is_complete:
+        return None
+    groups = _fitting(index.groups, PARTITION_TABLES[request.table], request)
+    times_ms = map(order.nearest, groups.values())
+    if order.newest_first:
+        return max(times_ms, default=ALWAYS.from_ms)
+    return min(times_ms, default=ALWAYS.before_ms)
+
+
+def _fitting(
+    groups: Mapping[Traits, Group], table: SqlTable, request: ReadRows
+) -> dict[Traits, Group]:
+    return {t: g for t, g in groups.items() if g.size and _fits(t, g, table, request)}
 
 
 def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> bool:

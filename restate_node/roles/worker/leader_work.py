@@ -49,6 +49,7 @@ from restate_node.protocol.partition.value_table import ValueDeleted, large_valu
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.ingestion import Backlogs
 from restate_node.roles.worker.introspection import PAGE_S_MAX, read_rows
+from restate_node.roles.worker.invocation_lists import read_bound
 from restate_node.roles.worker.invocation_rows import View
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -396,6 +397,10 @@ class LeaderWork:
         due_s = clock.monotonic() + PAGE_S_MAX
         view = View(store.summaries, store.index, self.invoker, self._services, clock.unix_ms())
         return read_rows(view, request, lambda: clock.monotonic() > due_s)
+
+    def read_bound(self, request: ReadRows) -> int | None:
+        """The time at which a sorted list begins at the earliest, if the index knows it."""
+        return read_bound(self._store.index, request)
 
     # ------------------------------------------------------------ inside
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -47,9 +48,11 @@ from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.ingestion import IngestBatch
 from restate_node.types.invocation_messages import (
     AttachInvocation,
+    Bounds,
     ControlInvocation,
     NotifyInPieces,
     NotifyInvocation,
+    ReadBounds,
     ReadPiece,
     ReadRows,
     Rows,
@@ -134,6 +137,7 @@ class PartitionManager:
         self._router.on(SubmitScheduleChange, self._on_schedule_change)
         self._router.on(ReadSchedules, self._on_read_schedules)
         self._router.serve(ReadRows, self._serve_read_rows)
+        self._router.serve(ReadBounds, self._serve_read_bounds)
         remove_leftovers(self._context.disk)
         measured = PartitionMetrics(self._context, self._processors)
         self._context.services.meters.samplers.append(measured.sample)
@@ -254,6 +258,19 @@ class PartitionManager:
             if request.after and request.rows_max > SHORT_LIST_ROWS_MAX:
                 await asyncio.sleep(clock.monotonic() - began_s)
         return page
+
+    async def _serve_read_bounds(self, _: Peer, request: ReadBounds) -> Bounds:
+        """Cancellation-safe: nothing is changed."""
+        clock, budget = self._context.clock, self._context.turn_budget
+        times_ms: dict[PartitionId, int] = {}
+        for read in request.reads:
+            await budget.room_for(PAGE_S_MAX)
+            began_s = clock.monotonic()
+            with suppress(RpcFailure):  # another node leads it now
+                if (at_ms := self._processor(read.partition).work.read_bound(read)) is not None:
+                    times_ms[read.partition] = at_ms
+            budget.spend(clock.monotonic() - began_s)
+        return Bounds(times_ms)
 
     def _processor(self, number: PartitionId) -> PartitionProcessor:
         """The processor of a partition. Raises RpcFailure."""

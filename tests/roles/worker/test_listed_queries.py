@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 
 import pytest
@@ -18,6 +19,7 @@ from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan
 from restate_node.roles.worker.introspection import read_rows
+from restate_node.roles.worker.invocation_lists import read_bound
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.introspection import LISTED_TABLES, Source, SqlTable
 from restate_node.types.invocation_messages import Reading, ReadRows
@@ -140,9 +142,13 @@ class Leaders:
     def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
         if table.source is not Source.PARTITIONS:
             return KnownRows([])
-        return open_scan(
-            self.page, table, restriction, PartitionTable.equal_ranges(3), MemoryBudget(0).share()
-        )
+        partitions, memory = PartitionTable.equal_ranges(3), MemoryBudget(0).share()
+        return open_scan(self.page, table, restriction, partitions, memory, self.bounds)
+
+    async def bounds(self, reads: Sequence[ReadRows]) -> dict[int, int | None]:
+        """The second partition has none, as if its answer were lost."""
+        known = [read for read in reads if read.partition in set(range(self.indexed)) - {1}]
+        return {r.partition: read_bound(self.views[r.partition].index, r) for r in known}
 
     async def page(self, request: ReadRows) -> Page:
         if request.partition >= self.indexed:

@@ -25,7 +25,6 @@ from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
-from functools import cache
 from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
@@ -94,7 +93,6 @@ class _End(Enum):
     END = 0
 
 
-@cache
 def has_sql_packages() -> bool:
     """Whether the packages for SQL are installed. Does not import them."""
     return all(find_spec(package) is not None for package in SQL_PACKAGES)
@@ -110,6 +108,7 @@ class QueryEngine:
         memory: QueryMemory,
         limits: QueryLimits | None = None,
     ) -> None:
+        self._is_installed = has_sql_packages()
         self._tables = tuple(tables)
         self._pickled_tables = pickle.dumps(self._tables, pickle.HIGHEST_PROTOCOL)
         self._source = source
@@ -124,6 +123,8 @@ class QueryEngine:
         first chunk if the query is wrong, later if rows cannot be read. At the end, `missing`
         contains the nodes whose rows are not in the answer.
         """
+        if not self._is_installed:
+            raise NoSqlEngine
         await self._take_place()
         query = Query(sql, form, self._pickled_tables, self._memory.process_bytes_max)
         missing = [] if missing is None else missing
@@ -236,8 +237,6 @@ class _Run:
             self._report(error)
 
     def _encoded(self) -> Iterator[bytes]:
-        if not has_sql_packages():
-            raise NoSqlEngine
         process = take_process()
         try:
             self._use(process)

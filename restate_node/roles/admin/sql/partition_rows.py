@@ -8,6 +8,8 @@ answer in which rows are missing would be worse.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,11 +25,12 @@ from restate_node.types.data_format import Format
 from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.introspection import FLOW_TABLES, PARTITION_TABLES, SqlTable
-from restate_node.types.invocation_messages import Reading, ReadRows, Rows
+from restate_node.types.invocation_messages import Bounds, ReadBounds, Reading, ReadRows, Rows
 
 PAGE_TIMEOUT_S: Final = 5.0
 PAGE_DEADLINE_S: Final = 10.0
 """For a page with all retries: a fail-over takes a few seconds."""
+BOUNDS_TIMEOUT_S: Final = 1.0
 PAUSE_S: Final = 0.05
 
 
@@ -54,7 +57,26 @@ class PartitionRows:
             raise RowsUnavailable("the cluster is not provisioned yet")
         if table.name in FLOW_TABLES and cluster_format(self._metadata.nodes.value) < Format.SECOND:
             return KnownRows([])
-        return open_scan(self.page, table, restriction, partitions, self._large_rows.share())
+        memory = self._large_rows.share()
+        return open_scan(self.page, table, restriction, partitions, memory, self.bounds)
+
+    async def bounds(self, reads: Sequence[ReadRows]) -> dict[PartitionId, int]:
+        """Ask each leader once. Partitions without an answer are left out."""
+        by_leader: dict[GenerationalNodeId, list[ReadRows]] = {}
+        for read in reads:
+            if (leader := self._leader(read.partition)) is not None:
+                by_leader.setdefault(leader, []).append(read)
+        times_ms: dict[PartitionId, int] = {}
+
+        async def ask(leader: GenerationalNodeId, request: ReadBounds) -> None:
+            with suppress(RpcFailure):  # release 0.1.0 does not know the request
+                found = await self._fabric.call(leader, request, Bounds, timeout_s=BOUNDS_TIMEOUT_S)
+                times_ms.update(found.times_ms)
+
+        async with asyncio.TaskGroup() as group:
+            for leader, its_reads in by_leader.items():
+                group.create_task(ask(leader, ReadBounds(tuple(its_reads))))
+        return times_ms
 
     async def page(self, request: ReadRows) -> Rows:
         """One page. Raises RowsUnavailable."""

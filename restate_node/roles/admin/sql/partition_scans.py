@@ -4,8 +4,9 @@
                                       ├▶ page of partition 1 ─▶ rows, that was the last
                                       └▶ … at most PAGES_AT_ONCE_MAX under way
 
-    SortedScan       partition 0   9 7 │ 4 …       the next of all is known as long as there is a
-                     partition 1   8 6 5 │ …       row of each: here 9 8 7, then a page of 0 is due
+    SortedScan       partition 0   9 7 │ 4 …       the merge gives 9 8 7, then a page of 0 is due;
+                     partition 1   8 6 5 │ …       partition 2 is not read before the merge reaches
+                     partition 2   │ at most 3     its bound
 
 A scan holds at most a few pages for each partition; the next are read when the reader wants more.
 Large rows, such as journal entries of megabytes, come one at a time in all scans of a node.
@@ -14,9 +15,11 @@ Large rows, such as journal entries of megabytes, come one at a time in all scan
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
+from operator import attrgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -24,6 +27,7 @@ from msgspec.structs import replace
 from restate_node.roles.admin.sql.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import Missing, OnlyByKey, Restriction, RowScan
 from restate_node.runtime.memory_budget import Share
+from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SqlTable
 from restate_node.types.invocation_messages import Reading, ReadRows, Rows
 from restate_node.types.partitions import PartitionTable
@@ -40,6 +44,13 @@ PORTION_ROWS_MAX: Final = 256
 
 ReadPage = Callable[[ReadRows], Awaitable[Rows]]
 """Raises RowsUnavailable. The rows have the requested columns."""
+FindBounds = Callable[[Sequence[ReadRows]], Awaitable[Mapping[PartitionId, int]]]
+"""Returns the times of `Bounds`, for some of the partitions."""
+
+
+async def no_bounds(_: Sequence[ReadRows]) -> Mapping[PartitionId, int]:
+    """With this, a sorted scan reads a page of each partition."""
+    return {}
 
 
 def open_scan(
@@ -48,6 +59,7 @@ def open_scan(
     restriction: Restriction,
     partitions: PartitionTable,
     memory: Share,
+    find_bounds: FindBounds = no_bounds,
 ) -> RowScan:
     """Open the scan that the restriction requests. Raises OnlyByKey."""
     reads, reading = plan_reads(table, restriction, partitions), restriction.reading
@@ -57,7 +69,7 @@ def open_scan(
         raise OnlyByKey
     if reading in (Reading.COUNTED, Reading.COUNTED_BUT_INVOKED, Reading.ONE_OF_EACH_KEY):
         return PartitionScan(read_page, reads, memory, is_exact=True)
-    return SortedScan(read_page, table, reads, restriction.first)
+    return SortedScan(read_page, find_bounds, table, reads, restriction.first)
 
 
 async def read_pages(
@@ -134,6 +146,8 @@ class _Part:
         self.read: ReadRows | None = read
         """The next read; None if no rows follow `rows`."""
         self.rows: deque[list[Any]] = deque()
+        self.place = -math.inf
+        """The place of the first of `rows` in the list. Without rows, the earliest for the next."""
         self.merged_count = 0
 
 
@@ -144,45 +158,66 @@ class SortedScan:
     is_narrow = True
 
     def __init__(
-        self, read_page: ReadPage, table: SqlTable, reads: list[ReadRows], first: int
+        self,
+        read_page: ReadPage,
+        find_bounds: FindBounds,
+        table: SqlTable,
+        reads: list[ReadRows],
+        first: int,
     ) -> None:
         """`first` rows are probably enough."""
         assert reads, "a sorted scan reads something"
         self._read_page = read_page
+        self._find_bounds = find_bounds
         columns = table.names if reads[0].columns is None else reads[0].columns
         reading = reads[0].reading
-        self._newest_first = reading in (Reading.NEWEST_FIRST, Reading.LAST_CHANGED_FIRST)
+        self._sign = -1 if reading in (Reading.NEWEST_FIRST, Reading.LAST_CHANGED_FIRST) else 1
         is_changed = reading in (Reading.LAST_CHANGED_FIRST, Reading.FIRST_CHANGED_FIRST)
         self._time = columns.index("modified_at" if is_changed else "created_at")
-        self._merged_count = 0
         self._portion_rows = min(first + 1, PORTION_ROWS_MAX)
         """One more row shows the reader that no other has the time of its last one."""
         share = FIRST_ROWS + first // len(reads)
-        self._parts = [_Part(replace(read, rows_max=share)) for read in reads]
+        self._unopened = [replace(read, rows_max=share) for read in reads]
+        self._parts: list[_Part] = []
+        self._pages_at_once = 1
+        """It grows with each round, because the first partitions may have all the rows."""
+        self._merged_count = 0
 
     async def next_rows(self) -> list[list[Any]] | None:
-        rows: list[list[Any]] = []
-        while len(rows) < self._portion_rows and (merged := await self._next_merged()):
-            rows += merged
+        if self._unopened:
+            await self._open()
+        rows = self._merged()
+        while len(rows) < self._portion_rows and (due := self._due()):
+            await self._fill(due)
+            rows += self._merged()
         return rows or None
 
     def close(self) -> None:
-        self._parts = []
+        self._unopened, self._parts = [], []
 
-    async def _next_merged(self) -> list[list[Any]]:
-        while due := [part for part in self._parts if part.read is not None and not part.rows]:
-            await self._fill(due[:PAGES_AT_ONCE_MAX])
-        return self._merged()
+    async def _open(self) -> None:
+        reads, self._unopened = self._unopened, []
+        self._parts = parts = [_Part(read) for read in reads]
+        bounds = await self._find_bounds(reads)
+        for part, read in zip(parts, reads, strict=True):
+            if read.partition in bounds:
+                part.place = self._sign * bounds[read.partition]
+
+    def _due(self) -> list[_Part]:
+        """The partitions without rows in memory that the merge reaches next."""
+        empty = (part for part in self._parts if part.read is not None and not part.rows)
+        return sorted(empty, key=attrgetter("place"))[: self._pages_at_once]
 
     async def _fill(self, parts: list[_Part]) -> None:
+        self._pages_at_once = min(self._pages_at_once * GROWTH, PAGES_AT_ONCE_MAX)
         reads = [self._sized(part, part.read) for part in parts if part.read is not None]
         pages = await read_pages(self._read_page, reads, is_exact=True)
         for part, read, page in zip(parts, reads, pages, strict=True):
             part.rows.extend(page.rows)
-            rows_max = read.rows_max * GROWTH
+            self._advance(part)
             part.read = None
             if page.after is not None:
-                part.read = replace(read, after=page.after, rows_max=rows_max)
+                part.read = replace(read, after=page.after, rows_max=read.rows_max * GROWTH)
 
     def _sized(self, part: _Part, read: ReadRows) -> ReadRows:
         """Expect that the partition keeps its share: a series of calls goes to one partition."""
@@ -190,24 +225,22 @@ class SortedScan:
         return read if expected <= read.rows_max else replace(read, rows_max=expected)
 
     def _merged(self) -> list[list[Any]]:
-        """Merge rows for as long as every unfinished partition has one in memory."""
+        """Merge rows until the next one may be in a page that is not read yet."""
         merged: list[list[Any]] = []
-        heads = [(self._place(part), at) for at, part in enumerate(self._parts) if part.rows]
+        parts = self._parts
+        heads = [(part.place, at) for at, part in enumerate(parts) if part.rows or part.read]
         heapify(heads)
-        while heads:
-            _, at = heads[0]
-            part = self._parts[at]
+        while heads and (part := parts[heads[0][1]]).rows:
             merged.append(part.rows.popleft())
             part.merged_count += 1
-            self._merged_count += 1
-            if part.rows:
-                heapreplace(heads, (self._place(part), at))
-            elif part.read is not None:
-                break
+            self._advance(part)
+            if part.rows or part.read:
+                heapreplace(heads, (part.place, heads[0][1]))
             else:
                 heappop(heads)
+        self._merged_count += len(merged)
         return merged
 
-    def _place(self, part: _Part) -> int:
-        at_ms = part.rows[0][self._time]
-        return -at_ms if self._newest_first else at_ms
+    def _advance(self, part: _Part) -> None:
+        if part.rows:
+            part.place = self._sign * part.rows[0][self._time]

@@ -1,8 +1,9 @@
-"""A short list needs few pages, and reaches its reader in one portion."""
+"""A sorted scan merges the pages of partitions. A short list needs few of them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from random import Random
 
 import pytest
 
@@ -10,37 +11,73 @@ from restate_node.roles.admin.sql.partition_scans import SortedScan
 from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.invocation_messages import Reading, ReadRows, Rows
 
-PARTITIONS = 24
-INVOCATIONS = 2400
 FIRST = 50
 
 
+class Leaders:
+    """Partitions that have these times, in the order of the reading."""
+
+    def __init__(self, times: list[list[int]], bounds: dict[int, int]) -> None:
+        self._times = times
+        self._bounds = bounds
+        self.pages = 0
+
+    def scan(self, reading: Reading) -> SortedScan:
+        reads = [
+            ReadRows(number, SYS_INVOCATION.name, columns=("created_at",), reading=reading)
+            for number in range(len(self._times))
+        ]
+        return SortedScan(self._page, self._find_bounds, SYS_INVOCATION, reads, FIRST)
+
+    async def _find_bounds(self, _: Sequence[ReadRows]) -> dict[int, int]:
+        return self._bounds
+
+    async def _page(self, read: ReadRows) -> Rows:
+        self.pages += 1
+        times, start = self._times[read.partition], int(read.after or 0)
+        stop = start + read.rows_max
+        after = b"%d" % stop if stop <= len(times) else None
+        return Rows([[at_ms] for at_ms in times[start:stop]], after, read.reading)
+
+
 @pytest.mark.parametrize(
-    ("partition_of", "further_pages"),
+    ("partitions", "partition_of", "pages"),
     [
-        pytest.param(lambda at_ms: at_ms % PARTITIONS, 0, id="spread evenly"),
-        pytest.param(lambda at_ms: at_ms // 100, 1, id="in series"),
+        pytest.param(24, lambda at_ms: at_ms % 24, 24, id="spread evenly"),
+        pytest.param(240, lambda at_ms: at_ms % 240, 55, id="more partitions than rows"),
+        pytest.param(24, lambda at_ms: at_ms // 100, 3, id="in series"),
     ],
 )
 async def test_the_newest_rows_need_few_pages(
-    partition_of: Callable[[int], int], further_pages: int
+    partitions: int, partition_of: Callable[[int], int], pages: int
 ) -> None:
-    """Goal: one page for each partition, and one more for a partition that has all the rows.
+    """Goal: the rows come in one portion, and most pages are of partitions that have some of them.
     Method: count the pages behind the first portion.
     """
-    pages: list[ReadRows] = []
-
-    async def read_page(read: ReadRows) -> Rows:
-        pages.append(read)
-        older = reversed(range(int(read.after or INVOCATIONS)))
-        times = [at_ms for at_ms in older if partition_of(at_ms) == read.partition][: read.rows_max]
-        return Rows([[at_ms] for at_ms in times], b"%d" % times[-1], read.reading)
-
-    reads = [
-        ReadRows(number, SYS_INVOCATION.name, columns=("created_at",), reading=Reading.NEWEST_FIRST)
-        for number in range(PARTITIONS)
-    ]
-    rows = await SortedScan(read_page, SYS_INVOCATION, reads, FIRST).next_rows()
+    newest = range(2399, -1, -1)
+    times = [[at for at in newest if partition_of(at) == number] for number in range(partitions)]
+    leaders = Leaders(times, {number: own[0] for number, own in enumerate(times)})
+    rows = await leaders.scan(Reading.NEWEST_FIRST).next_rows()
     assert rows is not None and len(rows) > FIRST
-    assert rows == [[INVOCATIONS - 1 - place] for place in range(len(rows))]
-    assert len(pages) == PARTITIONS + further_pages
+    assert rows == [[at_ms] for at_ms in newest[: len(rows)]]
+    assert leaders.pages == pages
+
+
+@pytest.mark.parametrize("reading", [Reading.NEWEST_FIRST, Reading.OLDEST_FIRST])
+async def test_all_rows_come_in_order(reading: Reading) -> None:
+    """Goal: bounds change no result. Method: random partitions with equal times, some of them
+    empty, whose bounds are exact, loose or missing.
+    """
+    is_falling = reading is Reading.NEWEST_FIRST
+    for rng in map(Random, range(100)):
+        sizes = [rng.choice([0, 1, 5, 80]) for _ in range(rng.randint(1, 12))]
+        times = [sorted(rng.choices(range(10, 60), k=size), reverse=is_falling) for size in sizes]
+        bounds = {
+            number: (own[0] if own else 30) + rng.choice([0, 5]) * (1 if is_falling else -1)
+            for number, own in enumerate(times)
+            if rng.random() < 0.8
+        }
+        scan, found = Leaders(times, bounds).scan(reading), []
+        while (rows := await scan.next_rows()) is not None:
+            found += [at_ms for [at_ms] in rows]
+        assert found == sorted((at for own in times for at in own), reverse=is_falling)

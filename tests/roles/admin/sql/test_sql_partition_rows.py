@@ -18,7 +18,7 @@ from restate_node.types.gossip import Leadership
 from restate_node.types.gossip import NodeLiveness as Believed
 from restate_node.types.ids import LeaderEpoch, PartitionId
 from restate_node.types.introspection import SYS_KEYED_SERVICE_STATUS, SqlTable
-from restate_node.types.invocation_messages import ReadRows, Rows
+from restate_node.types.invocation_messages import Bounds, ReadBounds, ReadRows, Rows
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 TABLE = SYS_KEYED_SERVICE_STATUS
@@ -224,3 +224,26 @@ def test_before_provisioning_there_is_nothing_to_ask() -> None:
         return TABLE
 
     simulate(1, main)
+
+
+def test_bounds_are_left_out_if_a_leader_has_none() -> None:
+    """Goal: one request for each leader, and a release without bounds fails no query. How: two
+    leaders, of which one does not serve the request.
+    """
+
+    async def scenario(bench: Workers) -> None:
+        asked: list[ReadBounds] = []
+
+        async def serve(_: Peer, request: ReadBounds) -> Bounds:
+            asked.append(request)
+            return Bounds({read.partition: 7 for read in request.reads})
+
+        bench.world.hosts[2].fabric.router.serve(ReadBounds, serve)
+        bench.lead(2)
+        moved = Leadership(PartitionId(0), LeaderEpoch(2), life(3))
+        bench.liveness.leaders.set({**bench.liveness.leaders.value, moved.partition: moved})
+        reads = [ReadRows(PartitionId(number), TABLE.name) for number in range(PARTITIONS)]
+        assert await bench.rows.bounds(reads) == dict.fromkeys(range(1, PARTITIONS), 7)
+        assert len(asked) == 1
+
+    workers(scenario)
