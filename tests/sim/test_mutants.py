@@ -69,10 +69,14 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
 
 FIRST_SEEDS = {
     "ack-before-fsync": 173,
+    "batch-overtakes-backlog": 4,
     "cancel-wakes-nobody": 205,
     "data-loss-node-authoritative": 196,
     "effect-applied-twice": 148,
+    "full-backlog-acknowledges": 4,
+    "future-is-false": 10,
     "hasty-founder": 92,
+    "highest-offset-is-new": 4,
     "journal-entry-overwritten": 69,
     "killed-keeps-key": 141,
     "latest-without-condition": 155,
@@ -84,6 +88,7 @@ FIRST_SEEDS = {
     "reference-without-value": 57,
     "restart-is-only-said": 189,
     "rot-unnoticed": 72,
+    "schedule-resumes-at-last-run": 14,
     "skip-trim-gap": 229,
     "slow-is-dead": 95,
     "timer-early": 12,
