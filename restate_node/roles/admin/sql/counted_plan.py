@@ -14,6 +14,7 @@ other queries keep their own plan.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 import datafusion
@@ -54,9 +55,9 @@ class _Need(NamedTuple):
     reading: Reading
 
 
-def counted_frame(plan: Any, context: Any, read: ReadTable) -> Any | None:
+def counted_frame(plan: Any, new_context: Callable[[], Any], read: ReadTable) -> Any | None:
     """Rebuild the query over counted rows, not yet optimised. None if it needs more than these
-    rows, or if they are unavailable. `context` has no tables.
+    rows, or if they are unavailable. A new context has no tables.
     """
     need = _need(plan)
     if need is None:
@@ -69,6 +70,7 @@ def counted_frame(plan: Any, context: Any, read: ReadTable) -> Any | None:
         return None
     numbers = pa.array([row[-1] for row in rows], pa.int64())
     batch = batch_of(table, rows, columns).append_column(NUMBER, numbers)
+    context = new_context()
     context.register_record_batches(table.name, [[batch]])
     context.register_dataset(SYS_INVOCATION_STATE.name, TableDataset(SYS_INVOCATION_STATE, read))
     return _built(plan, context)

@@ -19,6 +19,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
+from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 
@@ -187,7 +188,7 @@ class SortedScan:
         if self._unopened:
             await self._open()
         rows = self._merged()
-        while len(rows) < self._portion_rows and (due := self._due()):
+        while (wanted := self._portion_rows - len(rows)) > 0 and (due := self._due(wanted)):
             await self._fill(due)
             rows += self._merged()
         return rows or None
@@ -203,10 +204,13 @@ class SortedScan:
             if read.partition in bounds:
                 part.place = self._sign * bounds[read.partition]
 
-    def _due(self) -> list[_Part]:
-        """The partitions without rows in memory that the merge reaches next."""
-        empty = (part for part in self._parts if part.read is not None and not part.rows)
-        return sorted(empty, key=attrgetter("place"))[: self._pages_at_once]
+    def _due(self, wanted: int) -> list[_Part]:
+        """The first partitions without rows in memory that may have one of the next rows."""
+        known = (row for part in self._parts for row in islice(part.rows, wanted))
+        places = sorted(self._sign * row[self._time] for row in known)
+        last = places[wanted - 1] if len(places) >= wanted else math.inf
+        due = (part for part in self._parts if part.read and not part.rows and part.place <= last)
+        return sorted(due, key=attrgetter("place"))[: self._pages_at_once]
 
     async def _fill(self, parts: list[_Part]) -> None:
         self._pages_at_once = min(self._pages_at_once * GROWTH, PAGES_AT_ONCE_MAX)
@@ -220,9 +224,14 @@ class SortedScan:
                 part.read = replace(read, after=page.after, rows_max=read.rows_max * GROWTH)
 
     def _sized(self, part: _Part, read: ReadRows) -> ReadRows:
-        """Expect that the partition keeps its share: a series of calls goes to one partition."""
+        """Fit the page to the rest of the first portion. Expect that the partition keeps its share
+        of the rows, because a series of calls goes to one partition.
+        """
+        missing = self._portion_rows - self._merged_count
+        if missing <= 0:
+            return read
         expected = self._portion_rows * part.merged_count // max(1, self._merged_count)
-        return read if expected <= read.rows_max else replace(read, rows_max=expected)
+        return replace(read, rows_max=min(missing, max(expected, read.rows_max)))
 
     def _merged(self) -> list[list[Any]]:
         """Merge rows until the next one may be in a page that is not read yet."""

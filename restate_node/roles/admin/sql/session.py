@@ -69,9 +69,11 @@ def run_query(
 
 def _with_less(frame: Any, datasets: Mapping[str, TableDataset], read: ReadTable) -> Any:
     """The same query, over fewer rows if those are enough."""
-    if not any(name in frame.logical_plan().display_indent() for name in LISTED_TABLES):
+    plan = frame.logical_plan()
+    text: str = plan.display_indent()
+    if not any(name in text for name in LISTED_TABLES):
         return frame
-    counted = counted_frame(frame.logical_plan(), _context(), read)
+    counted = counted_frame(plan, _context, read)
     if counted is not None and counted.schema().types == frame.schema().types:
         return counted
     optimized = frame.optimized_logical_plan()
