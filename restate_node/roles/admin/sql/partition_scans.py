@@ -221,7 +221,8 @@ class SortedScan:
             self._advance(part)
             part.read = None
             if page.after is not None:
-                part.read = replace(read, after=page.after, rows_max=read.rows_max * GROWTH)
+                rows_max = min(read.rows_max * GROWTH, PORTION_ROWS_MAX)
+                part.read = replace(read, after=page.after, rows_max=rows_max)
 
     def _sized(self, part: _Part, read: ReadRows) -> ReadRows:
         """Fit the page to the rest of the first portion. Expect that the partition keeps its share

@@ -8,8 +8,10 @@ from random import Random
 import pytest
 
 from restate_node.roles.admin.sql.partition_scans import SortedScan
+from restate_node.roles.worker.invocation_lists import MEMBERS_MAX
 from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.invocation_messages import Reading, ReadRows, Rows
+from restate_node.wire.rpc_catalog import encode
 
 FIRST = 50
 
@@ -34,8 +36,9 @@ class Leaders:
 
     async def _page(self, read: ReadRows) -> Rows:
         self.pages += 1
+        encode(read)
         times, start = self._times[read.partition], int(read.after or 0)
-        stop = start + read.rows_max
+        stop = start + min(read.rows_max, MEMBERS_MAX)
         after = b"%d" % stop if stop <= len(times) else None
         return Rows([[at_ms] for at_ms in times[start:stop]], after, read.reading)
 
@@ -81,3 +84,14 @@ async def test_all_rows_come_in_order(reading: Reading) -> None:
         while (rows := await scan.next_rows()) is not None:
             found += [at_ms for [at_ms] in rows]
         assert found == sorted((at for own in times for at in own), reverse=is_falling)
+
+
+async def test_a_long_list_sends_requests_that_can_be_encoded() -> None:
+    """Goal: pages stop growing, so their size fits into a message to another node. Method: read
+    more than a hundred pages of one partition.
+    """
+    leaders = Leaders([list(range(20_000))], {})
+    scan, count = leaders.scan(Reading.OLDEST_FIRST), 0
+    while (rows := await scan.next_rows()) is not None:
+        count += len(rows)
+    assert count == 20_000
