@@ -293,14 +293,14 @@ class Rows(_Message, frozen=True):
 
 
 class ReadBounds(_Message, frozen=True):
-    """Ask one node about all the partitions that it leads. Each read has an order of time."""
+    """Ask a node where the rows of these reads begin. Each read is sorted by a time."""
 
     reads: tuple[ReadRows, ...]
 
 
 class Bounds(_Message, frozen=True):
-    """For each partition, a time that no row of its read comes before, in the order of the read. A
-    partition is missing if the node does not lead it, or has no index of it.
+    """For each partition, an upper bound of its rows' times if the newest come first, else a lower
+    bound. A partition is missing if the node does not lead it, or has no index of it.
     """
 
     times_ms: dict[PartitionId, int]

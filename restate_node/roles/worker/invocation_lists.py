@@ -102,9 +102,7 @@ def read_listed(
 
 
 def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
-    """A time that no row comes before, in the requested order; None if the index cannot tell. This
-    reads no row.
-    """
+    """The partition's time for `Bounds`; None if the index cannot tell. This reads no row."""
     order = _ORDERS.get(request.reading)
     if order is None or request.table not in LISTED_TABLES or not index.is_complete:
         return None

@@ -399,7 +399,7 @@ class LeaderWork:
         return read_rows(view, request, lambda: clock.monotonic() > due_s)
 
     def read_bound(self, request: ReadRows) -> int | None:
-        """The time at which a sorted list begins at the earliest, if the index knows it."""
+        """The partition's time for `Bounds`; None if the index cannot tell."""
         return read_bound(self._store.index, request)
 
     # ------------------------------------------------------------ inside

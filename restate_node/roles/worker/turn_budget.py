@@ -40,8 +40,8 @@ class TurnBudget:
         self._spent_s += seconds
 
     def _wake(self) -> None:
-        """Renew the budget right before the line continues, so that no newcomer spends it. The
-        first in the line has usually spent the last one, so it continues last.
+        """Wake the waiting tasks. The budget is renewed right before they run, so no other task can
+        spend it first. The first waiter has usually spent the previous budget, so it runs last.
         """
         asyncio.get_running_loop().call_soon(self._renew)
         (first, *others), self._line = self._line, []

@@ -41,17 +41,12 @@ ROW_BYTES_MAX: Final = 256 * 1024
 GROWTH: Final = 2
 """A partition's next page grows by this factor if it had more rows than expected."""
 PORTION_ROWS_MAX: Final = 256
-"""A sorted scan collects up to this many rows for its reader, whose cost is mostly per portion."""
+"""A sorted scan collects rows up to this number, because each portion costs its reader time."""
 
 ReadPage = Callable[[ReadRows], Awaitable[Rows]]
 """Raises RowsUnavailable. The rows have the requested columns."""
 FindBounds = Callable[[Sequence[ReadRows]], Awaitable[Mapping[PartitionId, int]]]
-"""Returns the times of `Bounds`, for some of the partitions."""
-
-
-async def no_bounds(_: Sequence[ReadRows]) -> Mapping[PartitionId, int]:
-    """With this, a sorted scan reads a page of each partition."""
-    return {}
+"""Returns the time at which each partition's rows begin. It may leave partitions out."""
 
 
 def open_scan(
@@ -60,7 +55,7 @@ def open_scan(
     restriction: Restriction,
     partitions: PartitionTable,
     memory: Share,
-    find_bounds: FindBounds = no_bounds,
+    find_bounds: FindBounds,
 ) -> RowScan:
     """Open the scan that the restriction requests. Raises OnlyByKey."""
     reads, reading = plan_reads(table, restriction, partitions), restriction.reading
@@ -147,8 +142,8 @@ class _Part:
         self.read: ReadRows | None = read
         """The next read; None if no rows follow `rows`."""
         self.rows: deque[list[Any]] = deque()
-        self.place = -math.inf
-        """The place of the first of `rows` in the list. Without rows, the earliest for the next."""
+        self.sort_key = -math.inf
+        """The sort key of its next row. While `rows` is empty, this is a lower bound."""
         self.merged_count = 0
 
 
@@ -176,7 +171,7 @@ class SortedScan:
         is_changed = reading in (Reading.LAST_CHANGED_FIRST, Reading.FIRST_CHANGED_FIRST)
         self._time = columns.index("modified_at" if is_changed else "created_at")
         self._portion_rows = min(first + 1, PORTION_ROWS_MAX)
-        """One more row shows the reader that no other has the time of its last one."""
+        """The reader needs one more row, to see whether it has the same time as the last one."""
         share = FIRST_ROWS + first // len(reads)
         self._unopened = [replace(read, rows_max=share) for read in reads]
         self._parts: list[_Part] = []
@@ -202,15 +197,15 @@ class SortedScan:
         bounds = await self._find_bounds(reads)
         for part, read in zip(parts, reads, strict=True):
             if read.partition in bounds:
-                part.place = self._sign * bounds[read.partition]
+                part.sort_key = self._sign * bounds[read.partition]
 
     def _due(self, wanted: int) -> list[_Part]:
-        """The first partitions without rows in memory that may have one of the next rows."""
+        """Choose the partitions to read next: they may have one of the next `wanted` rows."""
         known = (row for part in self._parts for row in islice(part.rows, wanted))
-        places = sorted(self._sign * row[self._time] for row in known)
-        last = places[wanted - 1] if len(places) >= wanted else math.inf
-        due = (part for part in self._parts if part.read and not part.rows and part.place <= last)
-        return sorted(due, key=attrgetter("place"))[: self._pages_at_once]
+        keys = sorted(self._sign * row[self._time] for row in known)
+        last = keys[wanted - 1] if len(keys) >= wanted else math.inf
+        due = (one for one in self._parts if one.read and not one.rows and one.sort_key <= last)
+        return sorted(due, key=attrgetter("sort_key"))[: self._pages_at_once]
 
     async def _fill(self, parts: list[_Part]) -> None:
         self._pages_at_once = min(self._pages_at_once * GROWTH, PAGES_AT_ONCE_MAX)
@@ -228,24 +223,24 @@ class SortedScan:
         """Fit the page to the rest of the first portion. Expect that the partition keeps its share
         of the rows, because a series of calls goes to one partition.
         """
-        missing = self._portion_rows - self._merged_count
-        if missing <= 0:
+        left = self._portion_rows - self._merged_count
+        if left <= 0:
             return read
         expected = self._portion_rows * part.merged_count // max(1, self._merged_count)
-        return replace(read, rows_max=min(missing, max(expected, read.rows_max)))
+        return replace(read, rows_max=min(left, max(expected, read.rows_max)))
 
     def _merged(self) -> list[list[Any]]:
         """Merge rows until the next one may be in a page that is not read yet."""
         merged: list[list[Any]] = []
         parts = self._parts
-        heads = [(part.place, at) for at, part in enumerate(parts) if part.rows or part.read]
+        heads = [(part.sort_key, at) for at, part in enumerate(parts) if part.rows or part.read]
         heapify(heads)
         while heads and (part := parts[heads[0][1]]).rows:
             merged.append(part.rows.popleft())
             part.merged_count += 1
             self._advance(part)
             if part.rows or part.read:
-                heapreplace(heads, (part.place, heads[0][1]))
+                heapreplace(heads, (part.sort_key, heads[0][1]))
             else:
                 heappop(heads)
         self._merged_count += len(merged)
@@ -253,4 +248,4 @@ class SortedScan:
 
     def _advance(self, part: _Part) -> None:
         if part.rows:
-            part.place = self._sign * part.rows[0][self._time]
+            part.sort_key = self._sign * part.rows[0][self._time]
