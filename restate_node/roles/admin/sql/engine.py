@@ -176,7 +176,9 @@ class _Run:
         self._limits = limits
         self._loop = asyncio.get_running_loop()
         self._deadline = self._loop.time() + limits.deadline_s
-        self._chunks: asyncio.Queue[bytes | QueryError | _End] = asyncio.Queue(CHUNKS_MAX)
+        self._chunks: asyncio.Queue[bytes | QueryError | _End] = asyncio.Queue()
+        self._room = threading.Semaphore(CHUNKS_MAX)
+        """The free places in `_chunks`."""
         self._given_up = False
         self._process: QueryProcess | None = None
         self._process_lock = threading.Lock()
@@ -207,6 +209,7 @@ class _Run:
             raise QueryFailed(
                 f"the query took longer than {self._limits.deadline_s:.0f} s: narrow it with where"
             ) from None
+        self._room.release()
         if isinstance(chunk, QueryError):
             raise chunk
         return None if isinstance(chunk, _End) else chunk
@@ -218,6 +221,7 @@ class _Run:
             self._given_up = True
             if self._process is not None:
                 self._process.kill()
+        self._room.release()
         self._stop_waiting()
 
     def _stop_waiting(self) -> None:
@@ -229,8 +233,8 @@ class _Run:
     def _work(self) -> None:
         try:
             for chunk in self._encoded():
-                self._wait(self._chunks.put(chunk))
-            self._wait(self._chunks.put(_End.END))
+                self._deliver(chunk)
+            self._deliver(_End.END)
         except CancelledError:
             return  # given up
         except Exception as error:
@@ -278,6 +282,16 @@ class _Run:
                 with suppress(RuntimeError):  # the loop is closed
                     self._loop.call_soon_threadsafe(scan.close)
 
+    def _deliver(self, chunk: bytes | QueryError | _End) -> None:
+        """Wait for room, but not for the loop. Raises CancelledError if the query is over."""
+        self._room.acquire()
+        if self._given_up:
+            raise CancelledError
+        try:
+            self._loop.call_soon_threadsafe(self._chunks.put_nowait, chunk)
+        except RuntimeError:  # the loop is closed
+            raise CancelledError from None
+
     def _wait(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Run the coroutine on the loop, and wait. Raises CancelledError if the query is over."""
         if self._given_up or self._loop.is_closed():
@@ -296,7 +310,5 @@ class _Run:
         failure = self._failure or error
         if not isinstance(failure, QueryError):
             failure = QueryFailed(f"{type(failure).__name__}: {failure}")
-        try:
-            self._wait(self._chunks.put(failure))
-        except CancelledError:
-            return  # given up
+        with suppress(CancelledError):  # given up
+            self._deliver(failure)

@@ -87,12 +87,16 @@ def _json(answer: QueryResult) -> Iterator[bytes]:
     yield (before if before != b"," else b"") + b"]}"
 
 
-def rows_of(batch: RecordBatch) -> Iterator[dict[str, Any]]:
+def rows_of(batch: RecordBatch) -> list[dict[str, Any]]:
     """Rows as objects, without columns that are null."""
-    names = batch.schema.names
-    columns = [_converter(column.type)(column) for column in batch.columns]
-    for values in zip(*columns, strict=True):
-        yield {n: v for n, v in zip(names, values, strict=True) if v is not None}
+    rows: list[dict[str, Any]] = [{} for _ in range(batch.num_rows)]
+    for name, column in zip(batch.schema.names, batch.columns, strict=True):
+        if column.null_count == len(rows):
+            continue  # as most columns of invocations are
+        for row, value in zip(rows, _converter(column.type)(column), strict=True):
+            if value is not None:
+                row[name] = value
+    return rows
 
 
 def _converter(kind: DataType) -> Convert:
