@@ -87,7 +87,8 @@ class SessionBegin(msgspec.Struct, frozen=True):
     protocol_version: int
     journal: Sequence[Entry]
     """The whole journal in order, beginning with the Input command."""
-    state: Sequence[tuple[str, bytes]] = ()
+    state: bytes = b""
+    """Encoded entries (`ServiceCodec.state_entry`), one after the other."""
     is_state_partial: bool = False
     key: str = ""
     """The key of the virtual object or workflow."""

@@ -79,12 +79,15 @@ def start_frame(begin: SessionBegin) -> bytes:
         message.scope = begin.scope
         if begin.limit_key is not None:
             message.limit_key = begin.limit_key
-    parts = [message.SerializeToString()]
-    for name, value in begin.state:
-        key = name.encode()
-        head = b"".join((_STATE_KEY, varint(len(key)), key, _STATE_VALUE, varint(len(value))))
-        parts += (_STATE_ENTRY, varint(len(head) + len(value)), head, value)
-    return b"".join((encode_head(MessageType.START, sum(map(len, parts))), *parts))
+    fields = message.SerializeToString()
+    head = encode_head(MessageType.START, len(fields) + len(begin.state))
+    return b"".join((head, fields, begin.state))
+
+
+def state_entry(name: bytes, value: bytes) -> bytes:
+    """One entry of `SessionBegin.state`: a field of the Start message."""
+    head = b"".join((_STATE_KEY, varint(len(name)), name, _STATE_VALUE, varint(len(value))))
+    return b"".join((_STATE_ENTRY, varint(len(head) + len(value)), head, value))
 
 
 def entry_head(entry: Entry) -> bytes:

@@ -34,6 +34,8 @@ pytestmark = pytest.mark.process
 VALUE: Final = Random(1).randbytes(30_000_000)
 LIMIT_BYTES: Final = 2 * 1024**3
 CALLS: Final = 1000
+KEYS: Final = 20_000
+KEYS_PER_CALL: Final = 500
 REPETITIONS_MAX: Final = 3
 ANSWER_WITHIN_S: Final = 180.0
 
@@ -123,6 +125,18 @@ async def fill(ctx: restate.ObjectContext, count: int) -> bool:
     return True
 
 
+@kept.handler(enable_lazy_state=True)
+async def add_keys(ctx: restate.ObjectContext, first: int) -> bool:
+    for number in range(first, first + KEYS_PER_CALL):
+        ctx.set(str(number), number)
+    return True
+
+
+@kept.handler()
+async def read_last_key(ctx: restate.ObjectContext, _: int) -> bool:
+    return await ctx.get(str(KEYS - 1)) == KEYS - 1
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """One node with 2 GB whose loop is watched closely, and its service."""
@@ -193,6 +207,13 @@ def test_state_leaves_the_loop_free(node: NodeProcess) -> None:
     digest = hashlib.sha256(stored.SerializeToString()).hexdigest()
     columns = "concat(raw_length, ' ', encode(sha256(raw), 'hex'))"
     assert f"{stored.ByteSize()} {digest}".encode() in ask(node, f"SELECT {columns} FROM {entries}")
+
+
+def test_a_state_of_many_keys_leaves_the_loop_free(node: NodeProcess) -> None:
+    """Goal and method: as above, with a handler that gets all entries at its start."""
+    for first in range(0, KEYS, KEYS_PER_CALL):
+        check_call(node, "Kept/d/add_keys", b"%d" % first, b"true")
+    check_free(node, lambda: check_call(node, "Kept/d/read_last_key", b"0", b"true"))
 
 
 def test_an_awakeable_leaves_the_loop_free(node: NodeProcess) -> None:

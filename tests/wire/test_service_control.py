@@ -20,6 +20,7 @@ from restate_node.types.invocations import Failure, Success, id_text, raw_id
 from restate_node.types.journal import AwaitPoint, Combinator, Entry, MessageType, SignalIndex
 from restate_node.wire import journal_codec, service_control
 from restate_node.wire.pb import service_protocol_pb2 as pb
+from restate_node.wire.service_control import state_entry
 from restate_node.wire.service_frames import FrameDecoder
 
 INVOCATION = raw_id(1, 2)
@@ -38,7 +39,7 @@ def begin(version: int) -> SessionBegin:
         invocation=INVOCATION,
         protocol_version=version,
         journal=[journal_codec.input(b"x", ()), journal_codec.signal(SignalIndex(1), None)],
-        state=[("a", b""), ("ä", b"1")],
+        state=state_entry(b"a", b"") + state_entry("ä".encode(), b"1"),
         is_state_partial=True,
         key="k",
         retry_count=3,

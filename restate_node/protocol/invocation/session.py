@@ -103,6 +103,10 @@ class ServiceCodec(StepCodec, Protocol):
 
     def start_frame(self, begin: SessionBegin) -> bytes: ...
 
+    def state_entry(self, name: bytes, value: bytes) -> bytes:
+        """One entry of `SessionBegin.state`."""
+        ...
+
     def entry_head(self, entry: Entry) -> bytes:
         """All of an entry's frame but its payload."""
         ...

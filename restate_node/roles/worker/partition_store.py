@@ -15,6 +15,7 @@ invocation passes.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 from restate_node.protocol.partition import tables
@@ -87,6 +88,8 @@ class PartitionStore:
         self._rows = BufferedRows(store)
         self.summaries = Summaries(self._rows)
         """For lists."""
+        self.followers: list[Callable[[Transaction], None]] = []
+        """Called after each commit, for readers that copy rows over several turns of the loop."""
         if (reason := objection(self.format)) is not None:
             raise NewerFormat(f"the database of partition {partition} has {reason}")
         self._applied = tables.read_applied(self, partition)
@@ -179,6 +182,8 @@ class PartitionStore:
         self._rows.change(changes, transaction.size_bytes)
         self._applied = applied
         self._unflushed_bytes += transaction.size_bytes
+        for follow in self.followers:
+            follow(transaction)
 
     def write(self) -> None:
         """Move the buffered rows to the database. Raises StoreError, as `commit` does."""

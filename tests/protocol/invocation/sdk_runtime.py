@@ -107,7 +107,7 @@ class _Attempt:
             INVOCATION,
             runtime.version,
             list(runtime.journal),
-            runtime.state,
+            b"".join(service_control.state_entry(n.encode(), v) for n, v in runtime.state),
             runtime.is_state_partial,
             random_seed=7,
             is_bidirectional=runtime.is_bidirectional,

@@ -48,11 +48,10 @@ from restate_node.types.attempts import (
     AttemptFailure,
     ErrorCode,
     FailureBehavior,
-    SessionBegin,
 )
 from restate_node.types.journal import AwaitPoint, Entry
 from restate_node.types.journal_commands import Call
-from restate_node.types.large_values import MARK, PIECE_BYTES, Piece, Reference, new_reference
+from restate_node.types.large_values import Piece, Reference, new_reference
 from restate_node.types.wal import (
     AttemptProgress,
     Completed,
@@ -93,18 +92,6 @@ def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
             room = REPORT_BYTES_MAX - len(entry.payload)
         pieces[-1].append(entry)
     return [tuple(piece) for piece in pieces]
-
-
-def _payload_bytes(beginning: SessionBegin) -> int:
-    """The size of journal and state together. Large values are sent piece by piece."""
-    size_bytes, has_large = 0, False
-    for entry in beginning.journal:
-        size_bytes += len(entry.payload)
-        has_large |= MARK in entry.payload
-    for _, value in beginning.state:
-        size_bytes += len(value)
-        has_large |= MARK in value
-    return size_bytes + (PIECE_BYTES if has_large else 0)
 
 
 def _failure_of(error: CommandRefused | RecordTooLarge | ValueDeleted) -> AttemptFailure:
@@ -206,15 +193,10 @@ class Attempt:
         days.
         """
         options = self._context.session_options
-        ahead = await self._run.read_ahead()
-        beginning = self._run.beginning(self._place, ahead)
-        while not self._memory.hold_now(size_bytes := _payload_bytes(beginning)):
-            del beginning  # others need the memory, and the journal may change meanwhile
-            await self._memory.hold(size_bytes)
-            beginning = self._run.beginning(self._place, ahead)
+        beginning = await self._run.beginning(self._place)
         self.told = self._replayed = len(beginning.journal)
         self._session = session = Session(beginning, self._context.services.frames, options)
-        del beginning, ahead
+        del beginning
         self._last_activity = self._loop.time()
         self._context.timeouts.set(self._timeout_s(), self._look)
         await sender.open(session.opening())

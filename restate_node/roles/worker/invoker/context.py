@@ -13,8 +13,8 @@ import structlog
 
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
-from restate_node.protocol.partition.tables import TableReader
 from restate_node.roles.worker.invoker.place import AttemptPlace, Places
+from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
@@ -26,7 +26,6 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.attempts import SessionBegin
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.invocations import RawInvocationId
-from restate_node.types.journal import Entry
 from restate_node.types.large_values import Piece
 from restate_node.types.options import InvokerOptions
 from restate_node.types.partitions import PartitionTable
@@ -56,7 +55,7 @@ class RunContext:
 
     def __init__(
         self,
-        store: TableReader,
+        store: PartitionStore,
         services: Services,
         log: RunLog,
         tasks: TaskCenter,
@@ -83,12 +82,10 @@ class Run(Protocol):
     number: int
     memory: Share
 
-    async def read_ahead(self) -> list[Entry]:
-        """Read most of a long journal, and hold memory for it. Stored entries never change."""
-        ...
-
-    def beginning(self, place: AttemptPlace, ahead: list[Entry]) -> SessionBegin:
-        """Read the rest of the journal and the state, as they are now."""
+    async def beginning(self, place: AttemptPlace) -> SessionBegin:
+        """Read journal and state, and hold memory for them. Large ones take several turns of the
+        loop. The result shows both as they are when it returns.
+        """
         ...
 
     def report(self, progress: AttemptProgress) -> None:

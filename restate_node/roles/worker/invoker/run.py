@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Iterator
+from contextlib import closing
 from typing import Final
 
 import structlog
@@ -27,7 +27,6 @@ from restate_node.protocol.invocation.retry import (
     RetryPolicy,
     next_step,
 )
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocation_table import (
@@ -38,11 +37,10 @@ from restate_node.protocol.partition.invocation_table import (
 from restate_node.protocol.partition.journal_events import last_transient_error
 from restate_node.protocol.partition.journal_table import peek_entry, read_journal
 from restate_node.protocol.partition.lifecycle import owner_of
-from restate_node.protocol.partition.tables import StateOwner, TableReader
-from restate_node.protocol.partition.value_table import size_of
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.eager_state import EagerState
 from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
 from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.roles.worker.invoker.spans import (
@@ -59,7 +57,7 @@ from restate_node.types.attempts import (
 )
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.journal import Entry, MessageType
-from restate_node.types.large_values import Piece
+from restate_node.types.large_values import MARK, PIECE_BYTES, Piece
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,
@@ -248,8 +246,18 @@ class InvocationRun:
                 self._input = Entry(MessageType.INPUT_COMMAND, beginning)
         return self._trace
 
-    async def read_ahead(self) -> list[Entry]:
+    async def beginning(self, place: AttemptPlace) -> SessionBegin:
         """See `Run`."""
+        ahead = await self._read_ahead()
+        if not place.has_state:
+            return await self._held_beginning(place, ahead, None)
+        owner = owner_of(self.invocation, self._known_record or self._record())
+        with closing(EagerState(self._context, owner, place.handler.preload)) as state:
+            await state.read(self.memory)
+            return await self._held_beginning(place, ahead, state)
+
+    async def _read_ahead(self) -> list[Entry]:
+        """Read most of a long journal, and hold memory for it. Stored entries never change."""
         journal: list[Entry] = []
         held_bytes = 0
         while True:
@@ -267,21 +275,31 @@ class InvocationRun:
                 del page  # others need the memory
                 await self.memory.hold(size_bytes)
 
-    def beginning(self, place: AttemptPlace, ahead: list[Entry]) -> SessionBegin:
-        """See `Run`."""
+    async def _held_beginning(
+        self, place: AttemptPlace, ahead: list[Entry], state: EagerState | None
+    ) -> SessionBegin:
+        while True:
+            beginning = self._present_beginning(place, ahead, state)
+            if self.memory.hold_now(size_bytes := _payload_bytes(beginning)):
+                return beginning
+            del beginning  # others need the memory, and the journal may change meanwhile
+            await self.memory.hold(size_bytes)
+
+    def _present_beginning(
+        self, place: AttemptPlace, ahead: list[Entry], state: EagerState | None
+    ) -> SessionBegin:
         store, record = self._context.store, self._known_record or self._record()
         first, self._input = self._input, None
         if first is not None and record.entries == 1:
             journal = [first]
         else:
             journal = ahead + read_journal(store, self.invocation, record.entries, len(ahead))
-        state, is_partial = self._eager_state(record, place) if place.has_state else ((), False)
         return SessionBegin(
             self.invocation,
             place.protocol_version,
             journal,
-            state,
-            is_partial,
+            b"" if state is None else state.encoded(),
+            state is not None and state.is_partial,
             record.target.key,
             self.failures,
             max(0, self._context.clock.unix_ms() - record.modified_at_ms),
@@ -291,20 +309,6 @@ class InvocationRun:
             record.target.scope,
             record.limit_key,
         )
-
-    def _eager_state(
-        self, record: InvocationRecord, place: AttemptPlace
-    ) -> tuple[list[tuple[str, bytes]], bool]:
-        """The state of the object that is sent with the start. True if it may be incomplete."""
-        owner = owner_of(self.invocation, record)
-        state: list[tuple[str, bytes]] = []
-        room_bytes = self._context.services.options.eager_state_size_limit_bytes
-        for name, value in _preloaded(self._context.store, owner, place.handler.preload):
-            room_bytes -= len(name) + size_of(self._context.store, value)
-            if room_bytes < 0:
-                return state, True
-            state.append((name, value))
-        return state, place.handler.preload is not None
 
     # ------------------------------------------------------------ failures
 
@@ -394,14 +398,10 @@ def _shown(step: NextStep) -> str:
             return "the invocation has failed"
 
 
-def _preloaded(
-    store: TableReader, owner: StateOwner, keys: tuple[str, ...] | None
-) -> Iterator[tuple[str, bytes]]:
-    """The existing state entries with these keys; all entries if `keys` is None."""
-    if keys is None:
-        yield from ((entry.name, entry.value) for entry in tables.state_of(store, owner))
-        return
-    for key in dict.fromkeys(keys):
-        value = tables.read_state(store, owner, key)
-        if value is not None:
-            yield key, value
+def _payload_bytes(beginning: SessionBegin) -> int:
+    """The size of journal and state together. Large values are sent piece by piece."""
+    size_bytes, has_large = len(beginning.state), MARK in beginning.state
+    for entry in beginning.journal:
+        size_bytes += len(entry.payload)
+        has_large |= MARK in entry.payload
+    return size_bytes + (PIECE_BYTES if has_large else 0)

@@ -1,0 +1,111 @@
+"""The state of an object that an attempt gets at its start.
+
+    a b c │ d e f │ g h i        one page for each turn of the loop
+    ▲ ▲   ▲
+    read  `_next`                a commit changes b: the copy gets the change at once
+                                 a commit changes h: a later page contains the change
+
+The partition applies records between two pages. So the copy follows each commit, and it equals the
+stored state as soon as the last page is read.
+
+Driven by a run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from restate_node.protocol.partition.tables import STATE, StateOwner, owner_prefix, successor
+from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.value_table import size_of
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.runtime.memory_budget import Share
+
+PAGE_ROWS_MAX: Final = 512
+TURN_BYTES_MAX: Final = 1024 * 1024
+"""After a larger page, the loop gets a turn."""
+
+
+class EagerState:
+    """A copy of the entries that fit into `eager-state-size-limit`. Call `close` at the end."""
+
+    def __init__(
+        self, context: RunContext, owner: StateOwner, names: tuple[str, ...] | None
+    ) -> None:
+        """`names`: copy only these entries. None copies all."""
+        self._store = context.store
+        self._encode = context.services.frames.state_entry
+        self._limit_bytes = context.services.options.eager_state_size_limit_bytes
+        self._prefix = self._next = prefix = owner_prefix(STATE, owner)
+        self._end = successor(prefix)
+        self._wanted = None if names is None else sorted({prefix + name.encode() for name in names})
+        self._entries: dict[bytes, bytes] = {}
+        self._sizes: dict[bytes, int] = {}
+        """What each entry counts for the limit. A large value counts with all its pieces."""
+        self._size_bytes = 0
+        self._is_full = False
+        self._store.followers.append(self._follow)
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the object may have more entries."""
+        return self._is_full or self._wanted is not None
+
+    def encoded(self) -> bytes:
+        """The entries, for `SessionBegin.state`."""
+        return b"".join(self._entries.values())
+
+    async def read(self, memory: Share) -> None:
+        """Read all pages, and hold memory for them."""
+        while not self._is_full and (page := self._page()):
+            page_bytes = sum(len(key) + len(value) for key, value in page)
+            kept_bytes = min(page_bytes, self._limit_bytes - self._size_bytes)
+            if not memory.hold_now(held_bytes := memory.payload_bytes + kept_bytes):
+                del page  # others need the memory
+                await memory.hold(held_bytes)
+                memory.reuse(kept_bytes)
+                continue
+            self._add(page)
+            if len(page) == PAGE_ROWS_MAX or page_bytes > TURN_BYTES_MAX:
+                del page
+                await asyncio.sleep(0)
+        if not self._is_full:
+            self._next = self._end
+
+    def close(self) -> None:
+        """Stop following the commits."""
+        self._store.followers.remove(self._follow)
+
+    def _page(self) -> list[tuple[bytes, bytes]]:
+        if self._wanted is None:
+            return self._store.scan(self._next, self._end, rows_max=PAGE_ROWS_MAX)
+        rows = ((key, self._store.get(key)) for key in self._wanted if key >= self._next)
+        return [(key, value) for key, value in rows if value is not None]
+
+    def _add(self, page: list[tuple[bytes, bytes]]) -> None:
+        for key, value in page:
+            self._put(key, value)
+            if self._is_full:
+                break
+        self._next = page[-1][0] + b"\x00"
+
+    def _follow(self, committed: Transaction) -> None:
+        if committed.is_cleared(self._prefix):
+            self._entries, self._sizes, self._size_bytes = {}, {}, 0
+        for key, value in committed.changes.items():
+            if self._prefix <= key < self._next and (self._wanted is None or key in self._wanted):
+                self._put(key, value)
+
+    def _put(self, key: bytes, value: bytes | None) -> None:
+        if self._entries.pop(key, None) is not None:
+            self._size_bytes -= self._sizes.pop(key)
+        if value is None:
+            return
+        name = key[len(self._prefix) :]
+        size_bytes = len(name) + size_of(self._store, value)
+        if self._size_bytes + size_bytes > self._limit_bytes:
+            self._is_full = True
+            return
+        self._entries[key], self._sizes[key] = self._encode(name, value), size_bytes
+        self._size_bytes += size_bytes
