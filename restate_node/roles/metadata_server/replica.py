@@ -12,8 +12,8 @@ that is the group commit. A single idle member writes and sends nothing.
 A waiting caller gets the outcome of its entry. If the leadership was lost before, it gets the error
 that the outcome is unknown. The client then repeats the request with the same request id.
 
-After `log_trim_threshold` entries the task stores an image of the store, and drops most of the
-entries that the image covers.
+The Raft log is in memory, too. After `log_trim_threshold` entries, or after `LOG_BYTES_MAX`, the
+task stores an image of the store, and drops entries that the image covers.
 """
 
 from __future__ import annotations
@@ -71,6 +71,11 @@ logger = structlog.get_logger(__name__)
 
 WAIT_MAX_S: Final = 10.0
 """How long a caller waits for a decision; a leader without a quorum steps down long before."""
+
+LOG_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Each registration writes the whole schema, so a few entries can be this large. Beside a larger
+image, the log may grow to the size of the image: images then cost no more than the entries.
+"""
 
 OnApplied = Callable[[str, VersionedValue], None]
 """Called on the loop with the new value of a key. Must not block."""
@@ -137,6 +142,7 @@ class Replica:
         self._on_change: Callable[[], None] = lambda: None
         self._applied = restored.snapshot.meta.index
         self._snapshot_index = restored.snapshot.meta.index
+        self._bytes_since_snapshot = 0
         self._proposals: dict[Index, _Waiting] = {}
         self._reads: dict[bytes, _Waiting] = {}
         self._confirmed: list[tuple[Index, _Waiting]] = []
@@ -372,13 +378,17 @@ class Replica:
             self._note_leadership(ready.soft_state)
         if ready.soft_state is not None or ready.committed or ready.snapshot is not None:
             self._on_change()
-        if self._applied - self._snapshot_index >= max(1, self._options.log_trim_threshold):
-            await self._compact()
+        threshold = max(1, self._options.log_trim_threshold)
+        if self._bytes_since_snapshot > max(LOG_BYTES_MAX, self._storage.snapshot_bytes):
+            await self._compact(keep=0)
+        elif self._applied - self._snapshot_index >= threshold:
+            await self._compact(keep=threshold // 4)
 
     # ------------------------------------------------------------ applying
 
     def _apply(self, entry: Entry) -> None:
         self._applied = entry.index
+        self._bytes_since_snapshot += len(entry.data)
         outcome = self._execute(entry) if entry.kind is EntryKind.NORMAL else None
         waiting = self._proposals.pop(entry.index, None)
         if waiting is None:
@@ -403,6 +413,7 @@ class Replica:
     def _restore(self, snapshot: Snapshot) -> None:
         self.kv.restore(snapshot.data)
         self._applied = self._snapshot_index = snapshot.meta.index
+        self._bytes_since_snapshot = 0
         self._publish_all()
         logger.info("metadata snapshot installed", index=snapshot.meta.index)
 
@@ -416,15 +427,14 @@ class Replica:
         if value is not None:
             self._on_applied(key, value)
 
-    async def _compact(self) -> None:
+    async def _compact(self, *, keep: int) -> None:
+        """`keep` entries stay, so that a follower that is a little behind needs no image."""
         meta = self._core.snapshot_meta(self._applied)
         snapshot = Snapshot(meta, self.kv.snapshot())
-        # A follower that is only a little behind must not need the whole image.
-        keep = self._options.log_trim_threshold // 4
         forget_to = Index(max(0, self._applied - keep))
         await self._storage.compact(snapshot, forget_to)
         self._core.compact(forget_to, snapshot)
-        self._snapshot_index = meta.index
+        self._snapshot_index, self._bytes_since_snapshot = meta.index, 0
 
     # ------------------------------------------------------------ waiting callers
 

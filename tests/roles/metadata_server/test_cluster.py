@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
+from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import Version
@@ -270,6 +271,28 @@ def test_a_lost_disk_is_not_taken_for_the_member() -> None:
         await world.until(lambda: world.is_settled_member(host))
 
     simulate(7, main)
+
+
+def test_large_entries_do_not_pile_up() -> None:
+    """Goal: the log of each replica is bounded in bytes, too. Method: one value of 1 MB is replaced
+    30 times, as registrations replace the schema.
+    """
+
+    async def main(loop: SimLoop) -> None:
+        world = World(loop)
+        await world.found(HOSTS)
+        leader, text = world.leader(), "x" * 1_000_000
+        assert leader is not None
+        for version in range(1, 31):
+            expected = MatchesVersion(Version(version - 1)) if version > 1 else DoesNotExist()
+            await world.run(leader, leader.client.put("schema", value(version, text), expected))
+        for server in (world.machines[host].server for host in HOSTS):
+            assert server is not None and server.replica is not None
+            await world.until(lambda kv=server.replica.kv: kv.get("schema") == value(30, text))
+            status = server.status()
+            assert (status.last_index - status.first_index) * len(text) <= LOG_BYTES_MAX
+
+    simulate(9, main)
 
 
 def test_a_follower_far_behind_gets_a_snapshot() -> None:
