@@ -123,6 +123,8 @@ class MetadataCache:
 
     def install_blob(self, kind: MetadataKind, blob: bytes) -> bool:
         """Install an object from its encoding. Raises CodecError, ForeignCluster."""
+        if kind in self._blobs and self._blobs[kind][1] == blob:
+            return False  # Several parts of a node learn of one change, and decoding is slow.
         try:
             value = _DECODE[kind](blob)
         except CodecError as error:

@@ -58,8 +58,6 @@ from restate_node.wire.storage_codec import (
     is_json,
 )
 
-SERVICES_KNOWN_MAX = 32_768
-"""Above this limit, cached services are dropped and built again."""
 _NANOS_OF_MS = 1_000_000
 _NO_BODY = "NoBodyAndContentType"
 _TARGETS: dict[TargetKind, Any] = {
@@ -220,7 +218,8 @@ def encode_schema(schema: Schema) -> bytes:
             subscriptions=list(schema.subscriptions),
         )
     )
-    if schema.origin is None or _is_own(schema.origin):
+    if schema.origin is None or schema.origin == _known.last_written or _is_own(schema.origin):
+        _known.last_written = blob
         return blob
     return encode_changed(decode_shape(blob, _Whole), schema.origin)
 
@@ -241,6 +240,8 @@ class _KnownServices:
         self._services: dict[bytes, Service] = {}
         self._texts: dict[int, tuple[Service, bytes]] = {}
         """Keyed by `id()`. Each entry keeps its service alive, so that the id is not reused."""
+        self.last_written = b""
+        """The last schema that `encode_schema` made without unknown fields."""
 
     def value(self, text: bytes) -> Service:
         """Decode a service. Raises CodecError, ValueError."""
@@ -253,9 +254,6 @@ class _KnownServices:
         """Encode a service."""
         known = self._texts.get(id(service))
         if known is None:
-            if len(self._texts) >= SERVICES_KNOWN_MAX:
-                self._services.clear()
-                self._texts.clear()
             known = service, msgspec.json.encode(_service_shape(service))
             self._texts[id(service)] = known
             self._services[known[1]] = service
@@ -264,6 +262,12 @@ class _KnownServices:
     def is_own(self, text: bytes) -> bool:
         """Whether this release knows all fields in the text."""
         return self.text(self.value(text)) == text
+
+    def keep_only(self, deployments: list[Deployment]) -> None:
+        """Forget the services that the last schema no longer has."""
+        used = {id(service) for known in deployments for service in known.services.values()}
+        self._services = {text: one for text, one in self._services.items() if id(one) in used}
+        self._texts = {number: known for number, known in self._texts.items() if number in used}
 
 
 _known = _KnownServices()
@@ -274,6 +278,7 @@ _known = _KnownServices()
 
 def _build_schema(shape: _Outline, origin: bytes) -> Schema:
     deployments = [_build_deployment(known) for known in shape.deployments_v2]
+    _known.keep_only(deployments)
     return Schema(
         Version(shape.version),
         _by("deployment", {known.id: known for known in deployments}, len(deployments)),

@@ -51,7 +51,7 @@ def decode_shape(data: bytes, shape: type[Shape]) -> Shape:
     try:
         if codec == _JSON:
             return msgspec.json.decode(body, type=shape)
-        return msgspec.convert(read_flexbuffer(body), type=shape)
+        return msgspec.convert(read_flexbuffer(bytes(body)), type=shape)
     except (msgspec.MsgspecError, FlexError, RecursionError, UnicodeDecodeError) as error:
         raise CodecError(f"metadata object cannot be decoded: {error}") from error
 
@@ -121,13 +121,13 @@ def decode_version(data: bytes) -> Version:
     return Version(decode_shape(data, _Versioned).version)
 
 
-def _frame(data: bytes) -> tuple[int, bytes]:
+def _frame(data: bytes) -> tuple[int, memoryview]:
     if not data:
         raise CodecError("metadata object is empty; expected a codec byte")
     if len(data) > BLOB_BYTES_MAX:
         raise CodecError(f"metadata object has {len(data)} bytes; the limit is {BLOB_BYTES_MAX}")
     if data[0] == _JSON:
-        return _JSON, data[1:]
+        return _JSON, memoryview(data)[1:]
     if data[0] != _FLEXBUFFERS:
         raise CodecError(
             f"metadata object has codec {data[0]}; expected 2 (flexbuffers) or 5 (JSON)"
@@ -138,4 +138,4 @@ def _frame(data: bytes) -> tuple[int, bytes]:
         raise CodecError(
             f"metadata object is cut: {length} bytes announced, {len(data) - start} came"
         )
-    return _FLEXBUFFERS, data[start : start + length]
+    return _FLEXBUFFERS, memoryview(data)[start : start + length]

@@ -57,6 +57,17 @@ def test_only_what_is_new_is_decoded() -> None:
     assert services["New"] == more["New"]
 
 
+def test_removed_services_are_forgotten() -> None:
+    """Goal: the cache does not grow with past registrations. Method: a service that left the schema
+    and returns is another object.
+    """
+    first = decode_schema(encode_shape(OPTIONS))
+    decode_schema(encode_schema(replace(first, deployments={})))
+    (before,) = first.deployments.values()
+    (after,) = decode_schema(encode_shape(OPTIONS)).deployments.values()
+    assert after == before and after.services["Full"] is not before.services["Full"]
+
+
 def test_captured_values() -> None:
     """Goal: each field lands where it belongs. Method: one deployment, one handler in full."""
     schema = decode_schema(encode_shape(OPTIONS))

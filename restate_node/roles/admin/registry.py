@@ -199,7 +199,7 @@ class SchemaRegistry:
         """Apply the decision, and return the stored registry."""
 
         def edit(blob: bytes | None) -> bytes | None:
-            schema = Schema(Version(0)) if blob is None else decode_schema(blob)
+            schema = Schema(Version(0)) if blob is None else self._decoded(blob)
             decided = decide(schema)
             if isinstance(decided, RegistrationRefusal):
                 raise RegistryRefused(decided)
@@ -211,7 +211,12 @@ class SchemaRegistry:
         self._metadata.install_blob(MetadataKind.SCHEMA, blob)
         if self._publish is not None:
             await self._publish()
-        return decode_schema(blob)
+        return self._decoded(blob)
+
+    def _decoded(self, blob: bytes) -> Schema:
+        """Usually this node has decoded the same bytes before. Raises CodecError."""
+        known = self.schema
+        return known if known.origin == blob and known.problem is None else decode_schema(blob)
 
 
 def _encoded(schema: Schema) -> bytes:
