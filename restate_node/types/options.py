@@ -166,7 +166,11 @@ class MetadataServerOptions:
         count("Ticks between two heartbeats of the leader.", "raft-heartbeat-tick", minimum=1),
     ] = 2
     log_trim_threshold: Annotated[
-        int, count("Entries after which the server takes a snapshot and trims the Raft log.")
+        int,
+        count(
+            "Entries after which the server takes a snapshot and trims the Raft log. After large "
+            "entries it does so earlier."
+        ),
     ] = 1000
 
 
