@@ -214,7 +214,7 @@ class SchemaRegistry:
         return self._decoded(blob)
 
     def _decoded(self, blob: bytes) -> Schema:
-        """Usually this node has decoded the same bytes before. Raises CodecError."""
+        """Decode the blob, or return the cached schema of the same bytes. Raises CodecError."""
         known = self.schema
         return known if known.origin == blob and known.problem is None else decode_schema(blob)
 

@@ -73,8 +73,8 @@ WAIT_MAX_S: Final = 10.0
 """How long a caller waits for a decision; a leader without a quorum steps down long before."""
 
 LOG_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Each registration writes the whole schema, so a few entries can be this large. Beside a larger
-image, the log may grow to the size of the image: images then cost no more than the entries.
+"""Each registration writes the whole schema, so a few entries can reach this size. If the image is
+larger, its size is the limit. So the server writes no more bytes for images than for entries.
 """
 
 OnApplied = Callable[[str, VersionedValue], None]

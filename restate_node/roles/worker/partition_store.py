@@ -88,7 +88,7 @@ class PartitionStore:
         self._rows = BufferedRows(store)
         self.summaries = Summaries(self._rows)
         """For lists."""
-        self.followers: list[Callable[[Transaction], None]] = []
+        self.commit_listeners: list[Callable[[Transaction], None]] = []
         """Called after each commit, for readers that copy rows over several turns of the loop."""
         if (reason := objection(self.format)) is not None:
             raise NewerFormat(f"the database of partition {partition} has {reason}")
@@ -182,8 +182,8 @@ class PartitionStore:
         self._rows.change(changes, transaction.size_bytes)
         self._applied = applied
         self._unflushed_bytes += transaction.size_bytes
-        for follow in self.followers:
-            follow(transaction)
+        for listener in self.commit_listeners:
+            listener(transaction)
 
     def write(self) -> None:
         """Move the buffered rows to the database. Raises StoreError, as `commit` does."""

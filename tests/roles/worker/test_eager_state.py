@@ -67,7 +67,7 @@ def run(main: Callable[[Partition], Awaitable[None]]) -> None:
         disk = SimDisk(SimMedium("node", loop.streams.stream("disk")), loop.boot("node"))
         partition = Partition(await PartitionStore.open(disk, PartitionId(0)))
         await main(partition)
-        assert not partition.store.followers
+        assert not partition.store.commit_listeners
 
     simulate(1, boot)
 

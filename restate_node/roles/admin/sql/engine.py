@@ -221,7 +221,7 @@ class _Run:
             self._given_up = True
             if self._process is not None:
                 self._process.kill()
-        self._room.release()
+        self._room.release()  # wakes the thread if it waits in `_deliver`
         self._stop_waiting()
 
     def _stop_waiting(self) -> None:
@@ -283,7 +283,7 @@ class _Run:
                     self._loop.call_soon_threadsafe(scan.close)
 
     def _deliver(self, chunk: bytes | QueryError | _End) -> None:
-        """Wait for room, but not for the loop. Raises CancelledError if the query is over."""
+        """Queue a chunk. Blocks while the queue is full. Raises CancelledError after `give_up`."""
         self._room.acquire()
         if self._given_up:
             raise CancelledError

@@ -92,7 +92,7 @@ def rows_of(batch: RecordBatch) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = [{} for _ in range(batch.num_rows)]
     for name, column in zip(batch.schema.names, batch.columns, strict=True):
         if column.null_count == len(rows):
-            continue  # as most columns of invocations are
+            continue  # In a list of invocations, many columns have only nulls.
         for row, value in zip(rows, _converter(column.type)(column), strict=True):
             if value is not None:
                 row[name] = value

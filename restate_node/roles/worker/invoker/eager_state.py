@@ -45,7 +45,7 @@ class EagerState:
         """What each entry counts for the limit. A large value counts with all its pieces."""
         self._size_bytes = 0
         self._is_full = False
-        self._store.followers.append(self._follow)
+        self._store.commit_listeners.append(self._follow)
 
     @property
     def is_partial(self) -> bool:
@@ -75,7 +75,7 @@ class EagerState:
 
     def close(self) -> None:
         """Stop following the commits."""
-        self._store.followers.remove(self._follow)
+        self._store.commit_listeners.remove(self._follow)
 
     def _page(self) -> list[tuple[bytes, bytes]]:
         if self._wanted is None:
