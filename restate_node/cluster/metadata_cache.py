@@ -24,11 +24,12 @@ from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.schema import Schema
+from restate_node.types.steps import Steps, at_once
 from restate_node.wire import metadata_keys
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import decode_partition_table, encode_partition_table
-from restate_node.wire.schema import decode_schema, encode_schema
+from restate_node.wire.schema import decode_schema_in_steps, encode_schema
 from restate_node.wire.storage_codec import CodecError, decode_version
 
 
@@ -48,7 +49,6 @@ KEY_OF: Final[dict[MetadataKind, str]] = {
 
 _DECODE: Final[dict[MetadataKind, Callable[[bytes], MetadataValue]]] = {
     MetadataKind.NODES_CONFIGURATION: decode_nodes_configuration,
-    MetadataKind.SCHEMA: decode_schema,
     MetadataKind.PARTITION_TABLE: decode_partition_table,
     MetadataKind.LOGS: decode_logs,
 }
@@ -123,15 +123,19 @@ class MetadataCache:
 
     def install_blob(self, kind: MetadataKind, blob: bytes) -> bool:
         """Install an object from its encoding. Raises CodecError, ForeignCluster."""
+        return at_once(self.install_in_steps(kind, blob))
+
+    def install_in_steps(self, kind: MetadataKind, blob: bytes) -> Steps[bool]:
+        """Like `install_blob`. Only a large schema takes more than one step."""
         if kind in self._blobs and self._blobs[kind][1] == blob:
             return False  # Several parts of a node learn of one change, and decoding is slow.
+        if kind is not MetadataKind.SCHEMA:
+            return self.install(kind, _DECODE[kind](blob), blob)
         try:
-            value = _DECODE[kind](blob)
+            schema = yield from decode_schema_in_steps(blob)
         except CodecError as error:
-            if kind is not MetadataKind.SCHEMA:
-                raise
-            value = self._unreadable(blob, error)
-        return self.install(kind, value, blob)
+            schema = self._unreadable(blob, error)
+        return self.install(kind, schema, blob)
 
     def blob(self, kind: MetadataKind) -> bytes:
         """The encoding of an object. Created at most once per version."""

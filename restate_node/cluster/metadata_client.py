@@ -16,7 +16,7 @@ again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Final
 
@@ -87,6 +87,7 @@ ATTEMPT_TIMEOUT_FIRST_S: Final = 1.0
 Edit = Callable[["bytes | None"], "bytes | None"]
 """Computes the new value from the stored one. Returns None to keep it. May be called several times.
 """
+AsyncEdit = Callable[["bytes | None"], Awaitable["bytes | None"]]
 
 
 class MetadataClient:
@@ -167,11 +168,21 @@ class MetadataClient:
         `edit` may raise an exception to stop. Raises MetadataUnavailable if other clients were
         faster until the timeout.
         """
+
+        async def at_once(blob: bytes | None) -> bytes | None:
+            return edit(blob)
+
+        return await self.update_async(key, at_once, timeout_s=timeout_s)
+
+    async def update_async(
+        self, key: str, edit: AsyncEdit, *, timeout_s: float = UPDATE_TIMEOUT_S
+    ) -> bytes | None:
+        """Like `update`, for an edit that lets other tasks run."""
         deadline = self._clock.monotonic() + timeout_s
         attempt = 0
         while True:
             found = await self.get(key, timeout_s=self._share(deadline))
-            blob = edit(None if found is None else found.data)
+            blob = await edit(None if found is None else found.data)
             if blob is None:
                 return None if found is None else found.data
             try:

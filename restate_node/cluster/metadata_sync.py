@@ -20,6 +20,7 @@ import structlog
 from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache, Newer
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
+from restate_node.runtime.steps import run_steps
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.fabric import Peer, RpcFailure
 from restate_node.types.metadata import GetMetadata, MetadataKind, MetadataObject
@@ -116,7 +117,7 @@ class MetadataSync:
             answer = await self._fabric.call(
                 node.id, request, MetadataObject, timeout_s=self._fetch_timeout_s
             )
-            return bool(answer.blob) and self._cache.install_blob(kind, answer.blob)
+            return bool(answer.blob) and await self._install(kind, answer.blob)
         except (RpcFailure, CodecError, ForeignCluster) as error:
             logger.debug(
                 "metadata fetch from peer failed", kind=kind.name, peer=str(node), error=str(error)
@@ -131,11 +132,14 @@ class MetadataSync:
             return False
         try:
             if blob is not None:
-                self._cache.install_blob(kind, blob)
+                await self._install(kind, blob)
             return True
         except (CodecError, ForeignCluster) as error:
             logger.warning("metadata rejected", kind=kind.name, error=str(error))
             return False
+
+    async def _install(self, kind: MetadataKind, blob: bytes) -> bool:
+        return await run_steps(self._cache.install_in_steps(kind, blob))
 
     def _check_superseded(self) -> None:
         me = self._cache.me

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 
@@ -39,6 +39,7 @@ from restate_node.types.schema import (
     RetryOverrides,
     Service,
 )
+from restate_node.types.steps import Steps, at_once, mapped
 from restate_node.types.targets import ServiceType, TargetKind
 
 VERSION_MIN: Final = 1
@@ -67,6 +68,7 @@ DURATION_MS_MAX: Final = 1 << 53
 ATTEMPTS_MAX: Final = (1 << 32) - 1
 _ProtocolVersion = Annotated[int, msgspec.Meta(ge=1, le=(1 << 31) - 1)]
 _Words = dict[str, str]
+_Shape = TypeVar("_Shape")
 
 
 _KINDS: Final = {
@@ -131,7 +133,7 @@ class _Service(_Tuned, rename="camel", kw_only=True):
 class _Manifest(msgspec.Struct, rename="camel"):
     min_protocol_version: _ProtocolVersion
     max_protocol_version: _ProtocolVersion
-    services: list[_Service]
+    services: list[msgspec.Raw]
     protocol_mode: Literal["BIDI_STREAM", "REQUEST_RESPONSE"] | None = None
     lambda_compression: str | None = None
 
@@ -150,12 +152,20 @@ class Manifest:
 
 def parse_manifest(content_type: str | None, body: bytes) -> Manifest:
     """Raises BadManifest."""
+    return at_once(parse_manifest_in_steps(content_type, body))
+
+
+def parse_manifest_in_steps(content_type: str | None, body: bytes) -> Steps[Manifest]:
+    """Like `parse_manifest`."""
     _check_content_type(content_type)
+    return (yield from _build(_decode(body, _Manifest, "the endpoint manifest")))
+
+
+def _decode(text: bytes | msgspec.Raw, shape: type[_Shape], what: str) -> _Shape:
     try:
-        shape = msgspec.json.decode(body, type=_Manifest)
-        return _build(shape)
+        return msgspec.json.decode(text, type=shape)
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
-        raise BadManifest(f"the endpoint manifest cannot be read: {error}") from None
+        raise BadManifest(f"{what} cannot be read: {error}") from None
 
 
 def _check_content_type(content_type: str | None) -> None:
@@ -172,7 +182,7 @@ def _check_content_type(content_type: str | None) -> None:
         )
 
 
-def _build(shape: _Manifest) -> Manifest:
+def _build(shape: _Manifest) -> Steps[Manifest]:
     if shape.protocol_mode is None:
         raise BadManifest("missing protocol mode")
     least, most = shape.min_protocol_version, shape.max_protocol_version
@@ -183,7 +193,8 @@ def _build(shape: _Manifest) -> Manifest:
         )
     if len(shape.services) > SERVICES_MAX:
         raise BadManifest(f"{len(shape.services)} services; at most {SERVICES_MAX} are possible")
-    services = {service.name: _build_service(service) for service in shape.services}
+    listed = yield from mapped(_parse_service, enumerate(shape.services, 1))
+    services = {service.name: service for service in listed}
     bidirectional = shape.protocol_mode == "BIDI_STREAM"
     mode = ProtocolMode.BIDIRECTIONAL if bidirectional else ProtocolMode.REQUEST_RESPONSE
     # Compression is optional, so an unsupported one counts as none.
@@ -191,7 +202,9 @@ def _build(shape: _Manifest) -> Manifest:
     return Manifest(mode, least, most, tuple(services.values()), compression)
 
 
-def _build_service(shape: _Service) -> Service:
+def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
+    number, text = numbered
+    shape = _decode(text, _Service, f"service {number} of the endpoint manifest")
     if len(shape.handlers) > HANDLERS_MAX:
         raise BadManifest(f"service {shape.name} has more than {HANDLERS_MAX} handlers")
     kind = ServiceType(shape.ty.lower())

@@ -11,7 +11,7 @@ full text, and its `id` in the lite one. Credentials of callers are hidden in bo
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, cast
 
@@ -39,6 +39,7 @@ from restate_node.types.journal import (
     is_notification,
 )
 from restate_node.types.settings import HIDDEN
+from restate_node.types.steps import Steps
 from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.wire import service_commands, service_notifications
 from restate_node.wire.pb import service_protocol_pb2 as pb
@@ -104,7 +105,7 @@ class LargeText:
         """The approximate length of the text."""
         return 4 * sum(len(octets.value) for octets in self._large)
 
-    def steps(self) -> Generator[None, None, str]:
+    def steps(self) -> Steps[str]:
         """Write it step by step; returns the text."""
         first, *behind = _json(self._content).split(_GAP)
         parts = [first]

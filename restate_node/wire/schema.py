@@ -13,13 +13,13 @@ The layout is Restate's, so that its tools can look at it: durations of services
 `deployments_v2` are refused.
 
 A registration changes few of perhaps thousands of services. So services and their texts are
-remembered. Only new ones are read or written; the texts of all others are copied.
+remembered. Only new ones are read or written, in steps; the texts of all others are copied.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, Literal, TypeVar
 
 import msgspec
@@ -46,12 +46,13 @@ from restate_node.types.schema import (
     Schema,
     Service,
 )
+from restate_node.types.steps import Steps, at_once, mapped, pause_if_large
 from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.wire.storage_codec import (
     U32,
     U63,
+    built,
     decode_json,
-    decode_object,
     decode_shape,
     encode_changed,
     encode_shape,
@@ -204,33 +205,57 @@ class _Whole(_Schema[_Service]):
 
 def decode_schema(data: bytes) -> Schema:
     """Decode a frame. Raises CodecError, also for features that are not supported here."""
+    return at_once(decode_schema_in_steps(data))
+
+
+def decode_schema_in_steps(data: bytes) -> Steps[Schema]:
+    """Like `decode_schema`."""
+    yield from pause_if_large(data)
     text = data if is_json(data) else encode_shape(decode_shape(data, _Whole))
-    return decode_object(text, _Outline, lambda shape: _build_schema(shape, data))
+    outline = decode_shape(text, _Outline)
+    yield from pause_if_large(data)
+    yield from _known.decode_new(_texts_in(outline))
+    yield from pause_if_large(data)
+    return built(outline, lambda shape: _build_schema(shape, data))
 
 
 def encode_schema(schema: Schema) -> bytes:
     """Encode as a JSON frame, with the unknown fields of its origin."""
+    return at_once(encode_schema_in_steps(schema))
+
+
+def encode_schema_in_steps(schema: Schema) -> Steps[bytes]:
+    """Like `encode_schema`."""
     assert schema.problem is None, "a schema that could not be read must not be written"
+    deployments = schema.deployments.values()
+    yield from _known.encode_new(one for known in deployments for one in known.services.values())
     blob = encode_shape(
         _Outline(
             version=schema.version,
-            deployments_v2=[_deployment_shape(known) for known in schema.deployments.values()],
+            deployments_v2=[_deployment_shape(known) for known in deployments],
             subscriptions=list(schema.subscriptions),
         )
     )
-    if schema.origin is None or schema.origin == _known.last_written or _is_own(schema.origin):
+    yield from pause_if_large(blob)
+    origin = schema.origin
+    if origin is None or origin == _known.last_written or (yield from _is_own(origin)):
         _known.last_written = blob
         return blob
-    return encode_changed(decode_shape(blob, _Whole), schema.origin)
+    return encode_changed(decode_shape(blob, _Whole), origin)
 
 
-def _is_own(data: bytes) -> bool:
+def _is_own(data: bytes) -> Steps[bool]:
     """Whether this release would write exactly these bytes."""
     if not is_json(data):
         return False
     outline = decode_shape(data, _Outline)
-    services = [text for known in outline.deployments_v2 for text in known.services]
-    return encode_shape(outline) == data and all(_known.is_own(bytes(text)) for text in services)
+    are_own = yield from mapped(_known.is_own, _texts_in(outline))
+    return all(are_own) and encode_shape(outline) == data
+
+
+def _texts_in(outline: _Outline) -> Iterator[bytes]:
+    """The texts of all services."""
+    return (bytes(text) for known in outline.deployments_v2 for text in known.services)
 
 
 class _KnownServices:
@@ -244,10 +269,10 @@ class _KnownServices:
         """The last schema that `encode_schema` made without unknown fields."""
 
     def value(self, text: bytes) -> Service:
-        """Decode a service. Raises CodecError, ValueError."""
+        """Decode a service. Raises CodecError."""
         service = self._services.get(text)
         if service is None:
-            service = self._services[text] = _build_service(decode_json(text, _Service))
+            service = self._services[text] = built(decode_json(text, _Service), _build_service)
         return service
 
     def text(self, service: Service) -> bytes:
@@ -258,6 +283,14 @@ class _KnownServices:
             self._texts[id(service)] = known
             self._services[known[1]] = service
         return known[1]
+
+    def decode_new(self, texts: Iterable[bytes]) -> Steps[None]:
+        """Add the texts that are not in the cache. Raises CodecError."""
+        yield from mapped(self.value, (text for text in texts if text not in self._services))
+
+    def encode_new(self, services: Iterable[Service]) -> Steps[None]:
+        """Add the services that are not in the cache."""
+        yield from mapped(self.text, (one for one in services if id(one) not in self._texts))
 
     def is_own(self, text: bytes) -> bool:
         """Whether this release knows all fields in the text."""

@@ -51,6 +51,16 @@ async def test_a_process_with_an_old_schema_gets_no_clients(world, node, childre
 
 
 @simulated
+async def test_a_process_confirms_a_large_schema_once_it_has_it(world, node, children) -> None:
+    """Goal: as above, if the process needs several turns. Method: a schema of 1 MB."""
+    large = replace(node.cache.schema.value, version=7, subscriptions=("x" * 1_000_000,))
+    node.cache.install(MetadataKind.SCHEMA, large)
+    await node.synchronize()
+    assert children[0].ingress.cache.schema.value == large
+    assert node.supervisor.choose() == 1
+
+
+@simulated
 async def test_a_hanging_process_is_avoided_and_replaced(world, node, children) -> None:
     """Goal: a frozen process costs only its own clients. Method: freeze it."""
     world.loop.pause(children[0].incarnation)

@@ -34,6 +34,7 @@ pytestmark = pytest.mark.process
 VALUE: Final = Random(1).randbytes(30_000_000)
 LIMIT_BYTES: Final = 2 * 1024**3
 CALLS: Final = 1000
+SERVICES: Final = 1000
 KEYS: Final = 20_000
 KEYS_PER_CALL: Final = 500
 REPETITIONS_MAX: Final = 3
@@ -241,6 +242,23 @@ def test_an_awakeable_leaves_the_loop_free(node: NodeProcess) -> None:
 def test_lists_leave_the_loop_free(node: NodeProcess, query: str) -> None:
     """Goal and method: as above, with what the calls have left."""
     check_free(node, lambda: ask(node, query))
+
+
+def test_many_services_leave_the_loop_free(node: NodeProcess) -> None:
+    """Goal and method: as above, while one request registers them, and others list them."""
+    services = [restate.Service(f"Many{number}") for number in range(SERVICES)]
+    for service in services:
+        for name in ("one", "two", "three"):
+            service.handler(name)(nothing)
+    deployment = json.dumps({"uri": serve_here(*services), "force": True}).encode()
+
+    def register_and_list() -> None:
+        status, answer = http(f"{node.admin}/deployments", deployment, ANSWER_WITHIN_S)
+        assert status in (200, 201), answer[:1000]
+        for path in ("services", f"deployments/{json.loads(answer)['id']}"):
+            assert http(f"{node.admin}/{path}")[1].count(b'"name":"Many') == SERVICES
+
+    check_free(node, register_and_list)
 
 
 def test_a_stall_is_noticed(node: NodeProcess) -> None:

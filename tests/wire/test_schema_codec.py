@@ -18,8 +18,14 @@ from restate_node.types.schema import (
     NoBody,
     ProtocolMode,
 )
+from restate_node.types.steps import ITEMS_PER_STEP
 from restate_node.types.targets import ServiceType, TargetKind
-from restate_node.wire.schema import decode_schema, encode_schema
+from restate_node.wire.schema import (
+    decode_schema,
+    decode_schema_in_steps,
+    encode_schema,
+    encode_schema_in_steps,
+)
 from restate_node.wire.storage_codec import CodecError, decode_any, encode_shape
 
 BLOBS = Path(__file__).parent / "blobs"
@@ -55,6 +61,20 @@ def test_only_what_is_new_is_decoded() -> None:
     services = decode_schema(encode_schema(changed)).deployments[deployment.id].services
     assert services["Full"] is full
     assert services["New"] == more["New"]
+
+
+def test_many_new_services_take_many_steps() -> None:
+    """Goal: the work of one step is bounded, in both directions. Method: count the steps."""
+    first = decode_schema(encode_shape(OPTIONS))
+    (deployment,) = first.deployments.values()
+    names = [f"S{number}" for number in range(10 * ITEMS_PER_STEP)]
+    services = {name: replace(deployment.services["Full"], name=name) for name in names}
+    large = replace(first, deployments={deployment.id: replace(deployment, services=services)})
+    assert len(list(encode_schema_in_steps(large))) >= 10
+    blob = encode_schema(large)
+    assert list(decode_schema_in_steps(encode_shape(OPTIONS))) == []
+    assert len(list(decode_schema_in_steps(blob))) >= 10
+    assert decode_schema(blob) == large
 
 
 def test_removed_services_are_forgotten() -> None:

@@ -23,6 +23,7 @@ from restate_node.node.ingress.parts import IngressParts
 from restate_node.protocol.handshake import Identity
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.ports import Clock, Transport
+from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
@@ -32,6 +33,7 @@ from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.options import NodeOptions
 from restate_node.types.process_messages import UpdateView, ViewUpdated
 from restate_node.types.schema import HandlerDefaults
+from restate_node.types.steps import Steps
 
 VIEW_AGE_S_MAX: Final = 10.0
 """With an older view, the process rejects new calls and fails health checks."""
@@ -80,9 +82,12 @@ class IngressProcess:
         await self._cache.nodes.until(lambda nodes: nodes.version > 0)
 
     def _update(self, _: Peer, view: UpdateView, reply: Reply) -> None:
+        start_steps(self.tasks, "install view", self._install(view, reply))
+
+    def _install(self, view: UpdateView, reply: Reply) -> Steps[None]:
         self._cache.joined_as(view.me)
         for kind, blob in view.metadata.items():
-            self._cache.install_blob(kind, blob)
+            yield from self._cache.install_in_steps(kind, blob)
         for node in sorted(self._view.alive.value.difference(view.alive, [view.me])):
             self._fabric.hang_up(node.id, "the node counts as dead")
         self._view.update(view)

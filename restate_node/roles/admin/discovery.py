@@ -23,9 +23,10 @@ from restate_node.runtime.services import (
     fetch,
 )
 from restate_node.runtime.services import HttpVersion as TransportVersion
+from restate_node.runtime.steps import run_steps
 from restate_node.types.function_arns import is_arn
 from restate_node.types.schema import Deployment, HttpVersion, ProtocolMode
-from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, parse_manifest
+from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, parse_manifest_in_steps
 
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024
 DISCOVERY_TIMEOUT_S: Final = 20.0
@@ -89,8 +90,9 @@ async def discover(
         shown = answer.body[:SHOWN_BYTES_MAX].decode(errors="replace")
         text = f"'{address.uri}' answered with status code {answer.head.status}: {shown}"
         raise DiscoveryFailed("META0003", text)
+    content_type = answer.head.header("content-type")
     try:
-        manifest = parse_manifest(answer.head.header("content-type"), answer.body)
+        manifest = await run_steps(parse_manifest_in_steps(content_type, answer.body))
     except BadManifest as error:
         raise DiscoveryFailed(
             "META0013", f"received a bad response from the SDK: {error}"

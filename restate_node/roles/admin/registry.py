@@ -29,6 +29,7 @@ from restate_node.protocol.schema_registration import (
 from restate_node.roles.admin.discovery import DeploymentAddress, discover
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import Version
 from restate_node.types.metadata import MetadataKind
@@ -36,7 +37,7 @@ from restate_node.types.metadata_kv import VALUE_BYTES_MAX
 from restate_node.types.schema import Deployment, HttpVersion, Schema
 from restate_node.types.textual_ids import IdKind, id_text, ulid
 from restate_node.wire.metadata_keys import SCHEMA_KEY
-from restate_node.wire.schema import decode_schema, encode_schema
+from restate_node.wire.schema import decode_schema_in_steps, encode_schema_in_steps
 
 logger = structlog.get_logger(__name__)
 
@@ -198,30 +199,32 @@ class SchemaRegistry:
     async def _edit(self, decide: Callable[[Schema], Schema | RegistrationRefusal]) -> Schema:
         """Apply the decision, and return the stored registry."""
 
-        def edit(blob: bytes | None) -> bytes | None:
-            schema = Schema(Version(0)) if blob is None else self._decoded(blob)
+        async def edit(blob: bytes | None) -> bytes | None:
+            schema = Schema(Version(0)) if blob is None else await self._decoded(blob)
             decided = decide(schema)
             if isinstance(decided, RegistrationRefusal):
                 raise RegistryRefused(decided)
-            return None if decided is schema else _encoded(decided)
+            return None if decided is schema else await _encoded(decided)
 
-        blob = await self._store.update(SCHEMA_KEY, edit)
+        blob = await self._store.update_async(SCHEMA_KEY, edit)
         if blob is None:
             return Schema(Version(0))
-        self._metadata.install_blob(MetadataKind.SCHEMA, blob)
+        await run_steps(self._metadata.install_in_steps(MetadataKind.SCHEMA, blob))
         if self._publish is not None:
             await self._publish()
-        return self._decoded(blob)
+        return await self._decoded(blob)
 
-    def _decoded(self, blob: bytes) -> Schema:
+    async def _decoded(self, blob: bytes) -> Schema:
         """Decode the blob, or return the cached schema of the same bytes. Raises CodecError."""
         known = self.schema
-        return known if known.origin == blob and known.problem is None else decode_schema(blob)
+        if known.origin == blob and known.problem is None:
+            return known
+        return await run_steps(decode_schema_in_steps(blob))
 
 
-def _encoded(schema: Schema) -> bytes:
+async def _encoded(schema: Schema) -> bytes:
     """Encode the registry. Raises RegistryRefused if it is too large for the metadata store."""
-    blob = encode_schema(schema)
+    blob = await run_steps(encode_schema_in_steps(schema))
     if len(blob) > VALUE_BYTES_MAX:
         text = (
             f"The registry is full: it would have {len(blob)} bytes with this change, and at most "

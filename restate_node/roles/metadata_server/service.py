@@ -56,6 +56,7 @@ from restate_node.roles.metadata_server.storage import RaftStorage, StorageMark
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
+from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types import metadata_messages as messages
 from restate_node.types.fabric import Peer
@@ -107,6 +108,7 @@ from restate_node.types.raft import (
     SnapshotMeta,
     Term,
 )
+from restate_node.types.steps import Steps
 from restate_node.types.timestamps import hlc
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.storage_codec import CodecError
@@ -241,12 +243,14 @@ class MetadataServer:
         self.replica = None
 
     def _applied(self, key: str, value: VersionedValue) -> None:
+        if (kind := _KIND_OF.get(key)) is not None:
+            start_steps(self._tasks, "install metadata", self._install(kind, value.data))
+
+    def _install(self, kind: MetadataKind, blob: bytes) -> Steps[None]:
         """Update the cache. An operator may have stored an unreadable value: the store keeps it,
         and the cache skips it."""
-        if (kind := _KIND_OF.get(key)) is None:
-            return
         try:
-            self.cache.install_blob(kind, value.data)
+            yield from self.cache.install_in_steps(kind, blob)
         except (CodecError, ForeignCluster) as error:
             logger.warning("stored metadata unusable", kind=kind.name, reason=str(error))
 

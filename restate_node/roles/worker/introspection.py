@@ -10,7 +10,6 @@ reader looks at are made.
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -55,6 +54,7 @@ from restate_node.roles.worker.invocation_rows import (
     status_values,
 )
 from restate_node.roles.worker.large_cells import LargeCell, cell_of
+from restate_node.runtime.steps import run_steps
 from restate_node.types import introspection as sql
 from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.failure_texts import failure_text
@@ -150,17 +150,7 @@ async def write_large_texts(page: Rows) -> None:
     for row in page.rows:
         for column, value in enumerate(row):
             if isinstance(value, LargeText | LargeCell):
-                row[column] = await _written(value)
-
-
-async def _written(cell: LargeText | LargeCell) -> object:
-    steps = cell.steps()
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            return end.value
-        await asyncio.sleep(0)
+                row[column] = await run_steps(value.steps())
 
 
 def _values(view: View, kind: _Kind, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:

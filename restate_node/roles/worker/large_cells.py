@@ -4,7 +4,7 @@ these cells are filled afterwards, one piece in each turn.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from io import BytesIO
 
@@ -12,6 +12,7 @@ from restate_node.protocol.partition.tables import TableReader
 from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, pieces_of
 from restate_node.runtime.ports import StoreError
 from restate_node.types.fabric import RpcCode, RpcFailure
+from restate_node.types.steps import Steps
 from restate_node.wire.service_pieces import Part, size_of_parts
 
 
@@ -31,7 +32,7 @@ class LargeCell:
         for part in self.parts:
             yield from (part,) if isinstance(part, bytes) else pieces_of(self.store, part)
 
-    def steps(self) -> Generator[None, None, bytes | str | None]:
+    def steps(self) -> Steps[bytes | str | None]:
         """Read it step by step. Raises RpcFailure, after which the caller reads the page again."""
         content = BytesIO()
         try:

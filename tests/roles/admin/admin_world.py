@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata_client import AsyncEdit
 from restate_node.cluster.metadata_errors import MetadataUnavailable, PreconditionNotMet
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
@@ -125,8 +126,14 @@ class MemoryStore:
         self.writes += 1
 
     async def update(self, key: str, edit: Callable[[bytes | None], bytes | None]) -> bytes | None:
+        async def at_once(blob: bytes | None) -> bytes | None:
+            return edit(blob)
+
+        return await self.update_async(key, at_once)
+
+    async def update_async(self, key: str, edit: AsyncEdit) -> bytes | None:
         found = await self.get(key)
-        blob = edit(None if found is None else found.data)
+        blob = await edit(None if found is None else found.data)
         if blob is None:
             return None if found is None else found.data
         condition = DoesNotExist() if found is None else MatchesVersion(found.version)

@@ -40,6 +40,7 @@ from restate_node.roles.admin.rest.views import (
     registration_view,
 )
 from restate_node.runtime.service_addresses import parse_service_uri
+from restate_node.runtime.steps import run_steps
 from restate_node.types.function_arns import is_arn, parse_function_arn, parse_role_arn
 from restate_node.types.schema import Deployment, HandlerDefaults, HttpVersion
 from restate_node.types.textual_ids import IdKind, parse_id
@@ -153,7 +154,7 @@ class Deployments:
         deployment = registered.deployment
         return json_response(
             201 if registered.is_new else 200,
-            registration_view(deployment, self._defaults),
+            await run_steps(registration_view(deployment, self._defaults)),
             {"location": f"deployments/{deployment.id}"},
         )
 
@@ -182,8 +183,7 @@ class Deployments:
     @serves("GET /deployments/{deployment}", {200: DetailedDeploymentView})
     async def get_deployment(self, request: Request) -> Response:
         """Get a deployment with its services."""
-        deployment = self._find(request)
-        return json_response(200, detailed_deployment_view(deployment, self._defaults))
+        return await self._detailed(self._find(request))
 
     @serves("PATCH /deployments/{deployment}", {200: DetailedDeploymentView}, body=UpdateDeployment)
     async def update_deployment(self, request: Request) -> Response:
@@ -192,7 +192,7 @@ class Deployments:
         wanted = await read(request, UpdateDeployment)
         known = self._find(request)
         if wanted == UpdateDeployment(dry_run=wanted.dry_run):
-            return json_response(200, detailed_deployment_view(known, self._defaults))
+            return await self._detailed(known)
         address, headers = _address(wanted), wanted.additional_headers
         old_http = known.http_version is HttpVersion.HTTP_11
         if wanted.use_http_11 is not None:
@@ -208,8 +208,7 @@ class Deployments:
             dry_run=wanted.dry_run,
         )
         registered = await changing(self._registry.update(deployment, change))
-        view = detailed_deployment_view(registered.deployment, self._defaults)
-        return json_response(200, view)
+        return await self._detailed(registered.deployment)
 
     @serves("DELETE /deployments/{deployment}", {202: None}, _FORCE)
     async def delete_deployment(self, request: Request) -> Response:
@@ -219,6 +218,10 @@ class Deployments:
             raise _not_forced("?force=true")
         await changing(self._registry.remove(deployment))
         return Response(status_code=202)
+
+    async def _detailed(self, deployment: Deployment) -> Response:
+        view = await run_steps(detailed_deployment_view(deployment, self._defaults))
+        return json_response(200, view)
 
     def _find(self, request: Request) -> Deployment:
         deployment = _deployment_id(request)

@@ -20,7 +20,13 @@ from restate_node.roles.admin.rest.exchange import RequestRefused, duration_ms, 
 from restate_node.roles.admin.rest.openapi import openapi_of
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.roles.admin.rest.view_types import DurationText, HandlerView, ServiceView
-from restate_node.roles.admin.rest.views import handler_view, handler_views, service_view
+from restate_node.roles.admin.rest.views import (
+    handler_view,
+    handler_views,
+    service_view,
+    service_views,
+)
+from restate_node.runtime.steps import run_steps
 from restate_node.types.offsets import Lsn
 from restate_node.types.schema import Deployment, HandlerDefaults, Schema, Service
 from restate_node.types.scopes import BadScope, parse_scope
@@ -93,7 +99,8 @@ class ServiceHandlers:
     async def list_services(self, _: Request) -> Response:
         """List all services."""
         schema = self._registry.schema
-        views = [self._view(*_known(schema, name)) for name in schema.service_names()]
+        latest = [_known(schema, name) for name in schema.service_names()]
+        views = await run_steps(service_views(latest, self._defaults))
         return json_response(200, ServiceList(views))
 
     @serves("GET /services/{service}", {200: ServiceView})

@@ -6,7 +6,10 @@ options only. Empty parts are left out.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, cast
+
+import msgspec
 
 from restate_node.roles.admin.rest.view_types import (
     DeploymentView,
@@ -40,6 +43,7 @@ from restate_node.types.schema import (
     RetryOverrides,
     Service,
 )
+from restate_node.types.steps import Steps, mapped
 from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.types.timestamps import moment_text
 
@@ -60,20 +64,32 @@ def deployment_view(deployment: Deployment) -> DeploymentView:
 
 def detailed_deployment_view(
     deployment: Deployment, defaults: HandlerDefaults
-) -> DetailedDeploymentView:
+) -> Steps[DetailedDeploymentView]:
     """A deployment with full views of its services."""
     view = DetailedLambdaDeployment if deployment.is_function else DetailedHttpDeployment
-    return view(**_deployment(deployment), services=service_views(deployment, defaults))
+    services = yield from service_views(_services_of(deployment), defaults)
+    return view(**_deployment(deployment), services=services)
 
 
-def registration_view(deployment: Deployment, defaults: HandlerDefaults) -> RegistrationView:
+def registration_view(deployment: Deployment, defaults: HandlerDefaults) -> Steps[RegistrationView]:
     """The answer to a registration."""
-    return RegistrationView(**_discovered(deployment), services=service_views(deployment, defaults))
+    services = yield from service_views(_services_of(deployment), defaults)
+    return RegistrationView(**_discovered(deployment), services=services)
 
 
-def service_views(deployment: Deployment, defaults: HandlerDefaults) -> list[ServiceView]:
-    """All services of a deployment."""
-    return [service_view(deployment, service, defaults) for service in deployment.services.values()]
+def service_views(
+    services: Iterable[tuple[Deployment, Service]], defaults: HandlerDefaults
+) -> Steps[list[ServiceView]]:
+    """Views for a response. They are encoded already, so that the response only copies them."""
+
+    def encoded(known: tuple[Deployment, Service]) -> ServiceView:
+        return cast("ServiceView", msgspec.Raw(msgspec.json.encode(service_view(*known, defaults))))
+
+    return mapped(encoded, services)
+
+
+def _services_of(deployment: Deployment) -> list[tuple[Deployment, Service]]:
+    return [(deployment, service) for service in deployment.services.values()]
 
 
 def service_view(
