@@ -42,6 +42,7 @@ from restate_node.protocol.raft.ready import (
     SoftState,
 )
 from restate_node.roles.metadata_server.storage import RaftStorage
+from restate_node.runtime.steps import run_steps
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.metadata_kv import (
     NODES_CONFIGURATION_KEY,
@@ -66,6 +67,7 @@ from restate_node.types.raft import (
     Snapshot,
     Term,
 )
+from restate_node.types.steps import pause_if_large
 
 logger = structlog.get_logger(__name__)
 
@@ -324,6 +326,7 @@ class Replica:
                     next_tick = loop.time() + tick_s
                     if not self.is_retired:
                         self._tick()
+                        await self._compact_large_log()
                 ready = self._core.take_ready()
                 if ready is None:
                     await self._sleep_until(next_tick)
@@ -379,9 +382,7 @@ class Replica:
         if ready.soft_state is not None or ready.committed or ready.snapshot is not None:
             self._on_change()
         threshold = max(1, self._options.log_trim_threshold)
-        if self._bytes_since_snapshot > max(LOG_BYTES_MAX, self._storage.snapshot_bytes):
-            await self._compact(keep=0)
-        elif self._applied - self._snapshot_index >= threshold:
+        if self._applied - self._snapshot_index >= threshold:
             await self._compact(keep=threshold // 4)
 
     # ------------------------------------------------------------ applying
@@ -427,10 +428,18 @@ class Replica:
         if value is not None:
             self._on_applied(key, value)
 
+    async def _compact_large_log(self) -> None:
+        """Called at ticks, because a turn that applies a large entry has enough work."""
+        if self._bytes_since_snapshot > max(LOG_BYTES_MAX, self._storage.snapshot_bytes):
+            await self._compact(keep=0)
+
     async def _compact(self, *, keep: int) -> None:
         """`keep` entries stay, so that a follower that is a little behind needs no image."""
+        if self._applied < self.status.first_index - 1:
+            return  # A snapshot of the leader has replaced the log. The next Ready installs it.
         meta = self._core.snapshot_meta(self._applied)
         snapshot = Snapshot(meta, self.kv.snapshot())
+        await run_steps(pause_if_large(snapshot.data))
         forget_to = Index(max(0, self._applied - keep))
         await self._storage.compact(snapshot, forget_to)
         self._core.compact(forget_to, snapshot)

@@ -289,10 +289,39 @@ def test_large_entries_do_not_pile_up() -> None:
         for server in (world.machines[host].server for host in HOSTS):
             assert server is not None and server.replica is not None
             await world.until(lambda kv=server.replica.kv: kv.get("schema") == value(30, text))
-            status = server.status()
-            assert (status.last_index - status.first_index) * len(text) <= LOG_BYTES_MAX
+            await world.until(lambda one=server: entries(one) * len(text) <= LOG_BYTES_MAX)
+
+    def entries(server) -> int:
+        return server.status().last_index - server.status().first_index
 
     simulate(9, main)
+
+
+def test_a_snapshot_arrives_while_a_follower_wants_to_trim() -> None:
+    """Goal: a follower does not trim a log that a snapshot of the leader has replaced. Method: its
+    disk is slow, and the leader trims often.
+    """
+
+    async def main(loop: SimLoop) -> None:
+        world = World(loop, MetadataServerOptions(log_trim_threshold=2))
+        await world.found(HOSTS)
+        leader = world.leader()
+        assert leader is not None
+        follower = world.machines[next(name for name in HOSTS if name != leader.host)].server
+        assert follower is not None and follower.replica is not None
+        replica, persist = follower.replica, follower.replica._storage.persist
+
+        async def slowly(ready) -> None:
+            await asyncio.sleep(0.6)
+            await persist(ready)
+
+        replica._storage.persist = slowly
+        for number in range(400):
+            put = leader.client.put(f"key{number}", value(1, "x"), DoesNotExist())
+            await world.run(leader, put)
+        await world.until(lambda: replica.kv.get("key399") is not None)
+
+    simulate(1, main)
 
 
 def test_a_follower_far_behind_gets_a_snapshot() -> None:
