@@ -14,13 +14,14 @@ by aborting the body.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import aclosing
-from typing import Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
 
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import (
@@ -35,6 +36,8 @@ from restate_node.types.decoding import is_json, utf8_json
 QUERY_BYTES_MAX: Final = 1024 * 1024
 RETRY_AFTER_S: Final = "5"
 """For clients whose query found no place."""
+
+Result = TypeVar("Result")
 
 
 def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Response]]:
@@ -53,37 +56,49 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
             return _refusal(400, text)
         form = _form(request.headers.get("accept", ""))
         chunks = engine.query(sql, form)
-        first = await _first(chunks, request)
+        first = await _while_connected(request.receive, _first(chunks))
         if first is None:
             return Response(status_code=400)  # the client has left
         if isinstance(first, QueryError):
             origin = "" if isinstance(first, NoSqlEngine) else "Datafusion error: "
             return _refusal(_status(first), f"{origin}{first}")
-        return StreamingResponse(_all(first, chunks), media_type=form.value)
+        return _Streamed(_all(first, chunks), media_type=form.value)
 
     return answer
 
 
-async def _first(chunks: AsyncGenerator[bytes], request: Request) -> bytes | QueryError | None:
-    """The first piece, or why there is none; None if the client left before it came."""
+class _Streamed(StreamingResponse):
+    """Streams without AnyIO, whose import would hold the event loop at the first query."""
 
-    async def piece() -> bytes | QueryError:
-        try:
-            return await anext(chunks)
-        except QueryError as error:
-            return error
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await _while_connected(receive, self.stream_response(send))
+
+
+async def _while_connected(receive: Receive, work: Coroutine[Any, Any, Result]) -> Result | None:
+    """The result of the work. If the client disconnects first, cancel it and return None."""
 
     async def left() -> None:
-        while (await request.receive())["type"] != "http.disconnect":
+        while (await receive())["type"] != "http.disconnect":
             pass
 
-    async with asyncio.TaskGroup() as group:
-        coming, leaving = group.create_task(piece()), group.create_task(left())
-        await asyncio.wait([coming, leaving], return_when=asyncio.FIRST_COMPLETED)
-        is_here = coming.done()
-        coming.cancel()
-        leaving.cancel()
-    return coming.result() if is_here else None
+    try:
+        async with asyncio.TaskGroup() as group:
+            working, leaving = group.create_task(work), group.create_task(left())
+            await asyncio.wait([working, leaving], return_when=asyncio.FIRST_COMPLETED)
+            is_done = working.done()
+            working.cancel()
+            leaving.cancel()
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+    return working.result() if is_done else None
+
+
+async def _first(chunks: AsyncGenerator[bytes]) -> bytes | QueryError:
+    """The first piece, or why there is none."""
+    try:
+        return await anext(chunks)
+    except QueryError as error:
+        return error
 
 
 async def _all(first: bytes, rest: AsyncGenerator[bytes]) -> AsyncIterator[bytes]:

@@ -61,9 +61,10 @@ def run_query(
         frame = context.sql_with_options(query.sql, options)
     except Exception as error:
         raise QueryRefused(query.title(_text(error))) from None
-    columns = frame.schema()
-    titled = [column.with_name(query.title(column.name)) for column in columns]
-    schema = pa.schema(titled, columns.metadata)
+    schema = frame.schema()
+    if query.functions:
+        titled = [column.with_name(query.title(column.name)) for column in schema]
+        schema = pa.schema(titled, schema.metadata)
     return QueryResult(schema, _batches(_with_less(frame, datasets, read), datasets, query, schema))
 
 
