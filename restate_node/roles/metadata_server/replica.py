@@ -42,7 +42,6 @@ from restate_node.protocol.raft.ready import (
     SoftState,
 )
 from restate_node.roles.metadata_server.storage import RaftStorage
-from restate_node.runtime.steps import run_steps
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.metadata_kv import (
     NODES_CONFIGURATION_KEY,
@@ -67,7 +66,6 @@ from restate_node.types.raft import (
     Snapshot,
     Term,
 )
-from restate_node.types.steps import pause_if_large
 
 logger = structlog.get_logger(__name__)
 
@@ -439,7 +437,6 @@ class Replica:
             return  # A snapshot of the leader has replaced the log. The next Ready installs it.
         meta = self._core.snapshot_meta(self._applied)
         snapshot = Snapshot(meta, self.kv.snapshot())
-        await run_steps(pause_if_large(snapshot.data))
         forget_to = Index(max(0, self._applied - keep))
         await self._storage.compact(snapshot, forget_to)
         self._core.compact(forget_to, snapshot)

@@ -161,6 +161,7 @@ class MetadataServer:
         self._running: asyncio.Task[None] | None = None
         self._transport: RaftTransport | None = None
         self._gave_up = False
+        self._last_applied: dict[MetadataKind, bytes] = {}
         self._in_flight = asyncio.Semaphore(options.request_queue_length)
         self._keeper = MembershipKeeper(self)
 
@@ -248,9 +249,14 @@ class MetadataServer:
 
     def _install(self, kind: MetadataKind, blob: bytes) -> Steps[None]:
         """Update the cache. An operator may have stored an unreadable value: the store keeps it,
-        and the cache skips it."""
+        and the cache skips it. A replay applies many values at once, and only the last one counts.
+        """
+        self._last_applied[kind] = blob
         try:
-            yield from self.cache.install_in_steps(kind, blob)
+            for _ in self.cache.install_in_steps(kind, blob):
+                yield
+                if self._last_applied[kind] is not blob:
+                    return
         except (CodecError, ForeignCluster) as error:
             logger.warning("stored metadata unusable", kind=kind.name, reason=str(error))
 

@@ -40,9 +40,11 @@ from restate_node.runtime.ports import (
     StoreOptions,
     WriteBatch,
 )
+from restate_node.runtime.steps import run_steps
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.raft import Entry, HardState, Index, Snapshot
+from restate_node.types.steps import pause_if_large
 
 logger = structlog.get_logger(__name__)
 
@@ -215,7 +217,7 @@ class RaftStorage:
         if ready.hard_state is not None:
             batch.put(STATE, _HARD_STATE, _encode(ready.hard_state))
         if ready.snapshot is not None:
-            self._put_snapshot(batch, ready.snapshot)
+            batch.put(STATE, _SNAPSHOT, self._encode_snapshot(ready.snapshot))
             batch.delete_range(LOG, b"", _LOG_END)
         if ready.entries:
             batch.delete_range(LOG, _log_key(ready.entries[0].index), _LOG_END)
@@ -224,17 +226,19 @@ class RaftStorage:
 
     async def compact(self, snapshot: Snapshot, forget_to: Index) -> None:
         """Store the image and drop the entries up to `forget_to`; durable when it returns."""
+        encoded = self._encode_snapshot(snapshot)
+        await run_steps(pause_if_large(encoded))
 
         def fill(batch: WriteBatch) -> None:
-            self._put_snapshot(batch, snapshot)
+            batch.put(STATE, _SNAPSHOT, encoded)
             batch.delete_range(LOG, b"", _log_key(Index(forget_to + 1)))
 
         await self._write(fill)
 
-    def _put_snapshot(self, batch: WriteBatch, snapshot: Snapshot) -> None:
+    def _encode_snapshot(self, snapshot: Snapshot) -> bytes:
         encoded = _encode(snapshot)
         self.snapshot_bytes = len(encoded)
-        batch.put(STATE, _SNAPSHOT, encoded)
+        return encoded
 
     async def _write(self, fill: Callable[[WriteBatch], None], *, must_sync: bool = True) -> None:
         """Write a batch, however long the disk is full; durable if it must be synced."""

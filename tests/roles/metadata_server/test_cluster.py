@@ -19,6 +19,9 @@ from restate_node.types.metadata_messages import (
 )
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.options import MetadataServerOptions
+from restate_node.types.schema import Schema
+from restate_node.wire.metadata_keys import SCHEMA_KEY
+from restate_node.wire.schema import encode_schema
 from tests.roles.metadata_server.metadata_world import World, address, value
 
 HOSTS = ("n1", "n2", "n3")
@@ -295,6 +298,24 @@ def test_large_entries_do_not_pile_up() -> None:
         return server.status().last_index - server.status().first_index
 
     simulate(9, main)
+
+
+def test_the_last_of_several_large_schemas_reaches_each_cache() -> None:
+    """Goal: an install in steps ends with the newest value. Method: five writes, and a restart."""
+
+    async def main(loop: SimLoop) -> None:
+        world = World(loop)
+        await world.found(HOSTS)
+        n1 = world.machines["n1"]
+        for version in range(1, 6):
+            blob = encode_schema(Schema(Version(version), subscriptions=("x" * 500_000,)))
+            await world.run(n1, n1.client.update(SCHEMA_KEY, lambda _, new=blob: new))
+        world.kill("n3")
+        await world.restart("n3", ("n1",))
+        for machine in world.machines.values():
+            await world.until(lambda one=machine: one.cache.schema.value.origin == blob)
+
+    simulate(2, main)
 
 
 def test_a_snapshot_arrives_while_a_follower_wants_to_trim() -> None:
