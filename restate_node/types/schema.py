@@ -186,6 +186,11 @@ class Service:
     metadata: Mapping[str, str] = field(default_factory=dict[str, str])
     overrides: Overrides = Overrides()
 
+    @property
+    def weight(self) -> int:
+        """The work to decode, encode or show it, in the units of `types.steps`."""
+        return 1 + len(self.handlers)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deployment:

@@ -13,16 +13,24 @@ Result = TypeVar("Result")
 Steps: TypeAlias = Generator[None, None, Result]
 """Yields between its steps, and returns the result."""
 
-ITEMS_PER_STEP: Final = 64
+WEIGHT_PER_STEP: Final = 128
+"""A unit of weight is the work for one small object, such as a handler."""
 BYTES_PER_STEP: Final = 256 * 1024
 
 
-def mapped(function: Callable[[Item], Result], items: Iterable[Item]) -> Steps[list[Result]]:
-    """Apply a function to each item. A few items take only one step."""
+def mapped(
+    function: Callable[[Item], Result],
+    items: Iterable[Item],
+    weight: Callable[[Item, Result], int] = lambda _item, _result: 1,
+) -> Steps[list[Result]]:
+    """Apply a function to each item. A few light items take only one step."""
     results: list[Result] = []
+    spent = 0
     for item in items:
         results.append(function(item))
-        if len(results) % ITEMS_PER_STEP == 0:
+        spent += weight(item, results[-1])
+        if spent >= WEIGHT_PER_STEP:
+            spent = 0
             yield
     return results
 

@@ -193,7 +193,8 @@ def _build(shape: _Manifest) -> Steps[Manifest]:
         )
     if len(shape.services) > SERVICES_MAX:
         raise BadManifest(f"{len(shape.services)} services; at most {SERVICES_MAX} are possible")
-    listed = yield from mapped(_parse_service, enumerate(shape.services, 1))
+    numbered = enumerate(shape.services, 1)
+    listed = yield from mapped(_parse_service, numbered, lambda _, service: service.weight)
     services = {service.name: service for service in listed}
     bidirectional = shape.protocol_mode == "BIDI_STREAM"
     mode = ProtocolMode.BIDIRECTIONAL if bidirectional else ProtocolMode.REQUEST_RESPONSE

@@ -216,7 +216,8 @@ def decode_schema_in_steps(data: bytes) -> Steps[Schema]:
     yield from pause_if_large(data)
     yield from _known.decode_new(_texts_in(outline))
     yield from pause_if_large(data)
-    return built(outline, lambda shape: _build_schema(shape, data))
+    listed = yield from mapped(lambda one: built(one, _build_deployment), outline.deployments_v2)
+    return built(outline, lambda shape: _build_schema(shape, listed, data))
 
 
 def encode_schema(schema: Schema) -> bytes:
@@ -229,12 +230,10 @@ def encode_schema_in_steps(schema: Schema) -> Steps[bytes]:
     assert schema.problem is None, "a schema that could not be read must not be written"
     deployments = schema.deployments.values()
     yield from _known.encode_new(one for known in deployments for one in known.services.values())
+    shapes = yield from mapped(_deployment_shape, deployments)
+    subscriptions = list(schema.subscriptions)
     blob = encode_shape(
-        _Outline(
-            version=schema.version,
-            deployments_v2=[_deployment_shape(known) for known in deployments],
-            subscriptions=list(schema.subscriptions),
-        )
+        _Outline(version=schema.version, deployments_v2=shapes, subscriptions=subscriptions)
     )
     yield from pause_if_large(blob)
     origin = schema.origin
@@ -286,11 +285,13 @@ class _KnownServices:
 
     def decode_new(self, texts: Iterable[bytes]) -> Steps[None]:
         """Add the texts that are not in the cache. Raises CodecError."""
-        yield from mapped(self.value, (text for text in texts if text not in self._services))
+        new = (text for text in texts if text not in self._services)
+        yield from mapped(self.value, new, lambda _, service: service.weight)
 
     def encode_new(self, services: Iterable[Service]) -> Steps[None]:
         """Add the services that are not in the cache."""
-        yield from mapped(self.text, (one for one in services if id(one) not in self._texts))
+        new = (service for service in services if id(service) not in self._texts)
+        yield from mapped(self.text, new, lambda service, _: service.weight)
 
     def is_own(self, text: bytes) -> bool:
         """Whether this release knows all fields in the text."""
@@ -309,8 +310,7 @@ _known = _KnownServices()
 # ------------------------------------------------------------------------------ reading
 
 
-def _build_schema(shape: _Outline, origin: bytes) -> Schema:
-    deployments = [_build_deployment(known) for known in shape.deployments_v2]
+def _build_schema(shape: _Outline, deployments: list[Deployment], origin: bytes) -> Schema:
     _known.keep_only(deployments)
     return Schema(
         Version(shape.version),

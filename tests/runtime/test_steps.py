@@ -9,11 +9,11 @@ import pytest
 from restate_node.runtime.simulated.loop import simulate
 from restate_node.runtime.steps import run_steps, start_steps
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.steps import ITEMS_PER_STEP, at_once, mapped
+from restate_node.types.steps import WEIGHT_PER_STEP, at_once, mapped
 
 
 @pytest.mark.parametrize(
-    ("count", "pauses"), [(0, False), (ITEMS_PER_STEP - 1, False), (3 * ITEMS_PER_STEP, True)]
+    ("count", "pauses"), [(0, False), (WEIGHT_PER_STEP - 1, False), (3 * WEIGHT_PER_STEP, True)]
 )
 def test_only_many_items_let_other_tasks_run(count: int, pauses: bool) -> None:
     """Goal: both drivers return the same, and little work does not wait for a busy loop."""
@@ -28,9 +28,15 @@ def test_only_many_items_let_other_tasks_run(count: int, pauses: bool) -> None:
     assert at_once(mapped(str, range(count))) == [str(n) for n in range(count)]
 
 
+def test_heavy_items_end_a_step_sooner() -> None:
+    """Goal: a few services with many handlers do not share one step."""
+    weights = [1, WEIGHT_PER_STEP, WEIGHT_PER_STEP, 1]
+    assert len(list(mapped(str, weights, lambda weight, _: weight))) == 2
+
+
 def test_the_error_of_a_late_step_reaches_the_caller() -> None:
     """Goal: no driver takes an error for the end."""
-    texts = ["1"] * ITEMS_PER_STEP + ["one"]
+    texts = ["1"] * WEIGHT_PER_STEP + ["one"]
     with pytest.raises(ValueError, match="one"):
         at_once(mapped(int, texts))
     with pytest.raises(ValueError, match="one"):

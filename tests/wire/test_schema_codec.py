@@ -18,7 +18,7 @@ from restate_node.types.schema import (
     NoBody,
     ProtocolMode,
 )
-from restate_node.types.steps import ITEMS_PER_STEP
+from restate_node.types.steps import WEIGHT_PER_STEP
 from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.wire.schema import (
     decode_schema,
@@ -67,7 +67,7 @@ def test_many_new_services_take_many_steps() -> None:
     """Goal: the work of one step is bounded, in both directions. Method: count the steps."""
     first = decode_schema(encode_shape(OPTIONS))
     (deployment,) = first.deployments.values()
-    names = [f"S{number}" for number in range(10 * ITEMS_PER_STEP)]
+    names = [f"S{number}" for number in range(5 * WEIGHT_PER_STEP)]
     services = {name: replace(deployment.services["Full"], name=name) for name in names}
     large = replace(first, deployments={deployment.id: replace(deployment, services=services)})
     assert len(list(encode_schema_in_steps(large))) >= 10
@@ -75,6 +75,16 @@ def test_many_new_services_take_many_steps() -> None:
     assert list(decode_schema_in_steps(encode_shape(OPTIONS))) == []
     assert len(list(decode_schema_in_steps(blob))) >= 10
     assert decode_schema(blob) == large
+
+
+def test_many_deployments_take_many_steps() -> None:
+    """Goal and method: as above, with deployments that have no services."""
+    first = decode_schema(encode_shape(OPTIONS))
+    (deployment,) = first.deployments.values()
+    ids = [f"dp_{number}" for number in range(5 * WEIGHT_PER_STEP)]
+    large = replace(first, deployments={i: replace(deployment, id=i, services={}) for i in ids})
+    assert len(list(encode_schema_in_steps(large))) >= 5
+    assert len(list(decode_schema_in_steps(encode_schema(large)))) >= 5
 
 
 def test_removed_services_are_forgotten() -> None:

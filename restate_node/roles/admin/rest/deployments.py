@@ -43,6 +43,7 @@ from restate_node.runtime.service_addresses import parse_service_uri
 from restate_node.runtime.steps import run_steps
 from restate_node.types.function_arns import is_arn, parse_function_arn, parse_role_arn
 from restate_node.types.schema import Deployment, HandlerDefaults, HttpVersion
+from restate_node.types.steps import mapped
 from restate_node.types.textual_ids import IdKind, parse_id
 from restate_node.wire.storage_codec import CodecError
 
@@ -163,7 +164,7 @@ class Deployments:
         """List all deployments."""
         known = self._registry.schema.deployments.values()
         newest = sorted(known, key=lambda deployment: (deployment.created_at_ms, deployment.id))
-        return json_response(200, DeploymentList([deployment_view(item) for item in newest]))
+        return json_response(200, DeploymentList(await run_steps(mapped(deployment_view, newest))))
 
     @serves("POST /deployments/bulk-delete", {200: DeletedDeployments}, body=DeleteDeployments)
     async def bulk_delete_deployments(self, request: Request) -> Response:

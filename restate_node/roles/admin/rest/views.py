@@ -85,7 +85,7 @@ def service_views(
     def encoded(known: tuple[Deployment, Service]) -> ServiceView:
         return cast("ServiceView", msgspec.Raw(msgspec.json.encode(service_view(*known, defaults))))
 
-    return mapped(encoded, services)
+    return mapped(encoded, services, lambda known, _: known[1].weight)
 
 
 def _services_of(deployment: Deployment) -> list[tuple[Deployment, Service]]:
