@@ -268,6 +268,8 @@ class ReadRows(_Message, frozen=True):
     """Selects invocations that began on these deployments. Others are omitted only once ended."""
     scope: str | None = None
     """Rows outside of this scope may be left out."""
+    through_ms: int | None = None
+    """A page by time may exceed `rows_max`, to end with the first row beyond this time."""
 
     @property
     def is_timed(self) -> bool:

@@ -168,6 +168,10 @@ class Order(NamedTuple):
         """The bound at which the list begins."""
         return self.bounds(group)[self.newest_first]
 
+    def is_beyond(self, at_ms: int, limit_ms: int) -> bool:
+        """Whether the list reaches this time after the limit."""
+        return at_ms < limit_ms if self.newest_first else at_ms > limit_ms
+
     def turn(self, member: Member) -> int:
         """The sort key of a member: lower values come first."""
         place = member.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(member.invocation, "big")

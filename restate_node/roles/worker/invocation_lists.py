@@ -195,7 +195,8 @@ def _by_time(
         if row is not None and (request.statuses is None or row["status"] in request.statuses):
             rows.append(table.row(row, request.columns))
         is_due = looked_at % MEMBERS_AT_ONCE == 0 and (looked_at >= MEMBERS_MAX or is_late())
-        if len(rows) >= request.rows_max or is_due:
+        is_through = request.through_ms is None or order.is_beyond(member.at_ms, request.through_ms)
+        if (len(rows) >= request.rows_max and is_through) or is_due:
             return Rows(rows, _position(member), request.reading)
     return Rows(rows, None, request.reading)
 

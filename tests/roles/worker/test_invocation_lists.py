@@ -81,6 +81,11 @@ def check(view: View, rng: Random) -> None:
             times = sorted((row[time] for row in stored), reverse=is_newest)
             assert [row[time] for row in listed] == times
             assert sorted(listed, key=str) == sorted(stored, key=str)
+            if stored:
+                through_ms = times[len(times) // 2]
+                request = ReadRows(P, name, reading=reading, rows_max=1, through_ms=through_ms)
+                beyond = times.index(through_ms) + times.count(through_ms)
+                assert read_rows(view, request).rows == listed[: beyond + 1]
         wanted = {row[at["status"]] for row in stored if rng.random() < 0.5}
         request = ReadRows(P, name, statuses=tuple(wanted), reading=Reading.NEWEST_FIRST)
         ids = {row[at["id"]] for row in stored if row[at["status"]] in wanted}

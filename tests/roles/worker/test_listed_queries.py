@@ -34,6 +34,8 @@ AT = "1970-01-01 00:00:00.00"
 LISTS = [
     "select id, status from T order by created_at desc, id limit 5",
     "select id, status from T order by created_at, id limit 4 offset 3",
+    "select created_at from T order by created_at desc limit 9 offset 2",
+    "select modified_at from T where target like 'C%' order by modified_at limit 6",
     "select id from T where status <> 'completed' order by created_at desc, id limit 7",
     "select id from T where status = 'completed' and target_service_name in ('Greeter', 'X')"
     " order by created_at desc, id limit 7",

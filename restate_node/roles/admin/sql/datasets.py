@@ -135,12 +135,16 @@ class TableScanner:
     # ------------------------------------------------------------ less than all
 
     def _first_rows(self, restriction: Restriction, first: First) -> list[RecordBatch]:
-        """At least the first rows that pass, and all others with the same time as the last of them.
-        Raises OnlyByKey.
-        """
+        """At least the first rows that pass, and their ties if needed. Raises OnlyByKey."""
         names = self._names | {first.column}
         reading = _READINGS[first.column, first.newest_first]
-        restriction = replace(restriction, columns=names, reading=reading, first=first.count)
+        restriction = replace(
+            restriction,
+            columns=names,
+            reading=reading,
+            first=first.count,
+            with_ties=first.with_ties,
+        )
         time = self._table.ordered(names).index(first.column)
         found: list[RecordBatch] = []
         times: list[int] = []
@@ -154,7 +158,9 @@ class TableScanner:
             passing = self._passing(pa.Table.from_batches([batch_of(self._table, rows, names)]))
             times += passing[first.column].cast(pa.int64()).to_pylist()
             found += passing.select(self._columns).to_batches()
-            if len(times) >= first.count and rows[-1][time] != times[first.count - 1]:
+            if len(times) >= first.count and (
+                not first.with_ties or rows[-1][time] != times[first.count - 1]
+            ):
                 break
         else:
             self._dataset.is_whole = True

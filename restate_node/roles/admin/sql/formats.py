@@ -14,6 +14,7 @@ import io
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from operator import methodcaller
 from typing import Any, Final
 
@@ -137,12 +138,14 @@ def _scalar(value: Any) -> Any:
 
 
 def _moments(unit: str, zone: str) -> Convert:
-    digits = _DIGITS[unit]
+    return partial(_time_texts, partial(_moment, digits=_DIGITS[unit], zone=zone))
 
-    def convert(column: Any) -> list[Any]:
-        return [_moment(v, digits, zone) for v in column.cast(pa.int64()).to_pylist()]
 
-    return convert
+def _time_texts(text_of: Callable[[int | None], str | None], column: Any) -> list[Any]:
+    """Convert each distinct value once, because many rows share their times and durations."""
+    values: list[int | None] = column.cast(pa.int64()).to_pylist()
+    texts = {value: text_of(value) for value in set(values)}
+    return [texts[value] for value in values]
 
 
 def _moment(value: int | None, digits: int, zone: str) -> str | None:
@@ -157,12 +160,7 @@ def _moment(value: int | None, digits: int, zone: str) -> str | None:
 
 
 def _durations(unit: str) -> Convert:
-    digits = _DIGITS[unit]
-
-    def convert(column: Any) -> list[Any]:
-        return [_duration(v, digits) for v in column.cast(pa.int64()).to_pylist()]
-
-    return convert
+    return partial(_time_texts, partial(_duration, digits=_DIGITS[unit]))
 
 
 def _duration(value: int | None, digits: int) -> str | None:

@@ -65,7 +65,9 @@ def open_scan(
         raise OnlyByKey
     if reading in (Reading.COUNTED, Reading.COUNTED_BUT_INVOKED, Reading.ONE_OF_EACH_KEY):
         return PartitionScan(read_page, reads, memory, is_exact=True)
-    return SortedScan(read_page, find_bounds, table, reads, restriction.first)
+    return SortedScan(
+        read_page, find_bounds, table, reads, restriction.first, restriction.with_ties
+    )
 
 
 async def read_pages(
@@ -144,7 +146,7 @@ class _Part:
         self.rows: deque[list[Any]] = deque()
         self.sort_key = -math.inf
         """The sort key of its next row. While `rows` is empty, this is a lower bound."""
-        self.merged_count = 0
+        self.has_supplied = False
 
 
 class SortedScan:
@@ -160,8 +162,9 @@ class SortedScan:
         table: SqlTable,
         reads: list[ReadRows],
         first: int,
+        with_ties: bool = True,
     ) -> None:
-        """`first` rows are probably enough."""
+        """`first` and `with_ties` are those of the `Restriction`."""
         assert reads, "a sorted scan reads something"
         self._read_page = read_page
         self._find_bounds = find_bounds
@@ -170,21 +173,20 @@ class SortedScan:
         self._sign = -1 if reading in (Reading.NEWEST_FIRST, Reading.LAST_CHANGED_FIRST) else 1
         is_changed = reading in (Reading.LAST_CHANGED_FIRST, Reading.FIRST_CHANGED_FIRST)
         self._time = columns.index("modified_at" if is_changed else "created_at")
+        self._first = first
+        self._with_ties = with_ties
         self._portion_rows = min(first + 1, PORTION_ROWS_MAX)
-        """The reader needs one more row, to see whether it has the same time as the last one."""
+        """One more row shows the reader whether further rows have the time of its last one."""
         share = FIRST_ROWS + first // len(reads)
         self._unopened = [replace(read, rows_max=share) for read in reads]
         self._parts: list[_Part] = []
-        self._pages_at_once = 1
-        """It grows with each round, because the first partitions may have all the rows."""
-        self._merged_count = 0
 
     async def next_rows(self) -> list[list[Any]] | None:
         if self._unopened:
             await self._open()
         rows = self._merged()
-        while (wanted := self._portion_rows - len(rows)) > 0 and (due := self._due(wanted)):
-            await self._fill(due)
+        while any(part.read for part in self._parts) and (key := self._last_key(rows)) is not None:
+            await self._fill(key)
             rows += self._merged()
         return rows or None
 
@@ -199,35 +201,39 @@ class SortedScan:
             if read.partition in bounds:
                 part.sort_key = self._sign * bounds[read.partition]
 
-    def _due(self, wanted: int) -> list[_Part]:
-        """Choose the partitions to read next: they may have one of the next `wanted` rows."""
-        known = (row for part in self._parts for row in islice(part.rows, wanted))
-        keys = sorted(self._sign * row[self._time] for row in known)
-        last = keys[wanted - 1] if len(keys) >= wanted else math.inf
-        due = (one for one in self._parts if one.read and not one.rows and one.sort_key <= last)
-        return sorted(due, key=attrgetter("sort_key"))[: self._pages_at_once]
+    def _last_key(self, rows: list[list[Any]]) -> float | None:
+        """A bound of the sort keys that a portion with these rows lacks; None if it is complete.
+        Ties are usual, because a busy node has many rows in one millisecond.
+        """
+        if (wanted := self._portion_rows - len(rows)) > 0:
+            known = (row for part in self._parts for row in islice(part.rows, wanted))
+            keys = sorted(map(self._key, known))
+            return keys[wanted - 1] if len(keys) >= wanted else math.inf
+        if not self._with_ties or len(rows) >= PORTION_ROWS_MAX:
+            return None
+        key = self._key(rows[self._first - 1])
+        return key if self._key(rows[-1]) == key else None
 
-    async def _fill(self, parts: list[_Part]) -> None:
-        self._pages_at_once = min(self._pages_at_once * GROWTH, PAGES_AT_ONCE_MAX)
-        reads = [self._sized(part, part.read) for part in parts if part.read is not None]
+    async def _fill(self, last_key: float) -> None:
+        """Read the partitions that hold up the merge. Read only as many at once as have supplied
+        rows so far, because a series of calls goes to one partition.
+        """
+        suppliers = sum(part.has_supplied for part in self._parts)
+        unread = (part for part in self._parts if part.read and not part.rows)
+        first, *others = sorted(unread, key=attrgetter("sort_key"))
+        more = min(max(1, suppliers), PAGES_AT_ONCE_MAX) - 1
+        due = [first, *(part for part in others[:more] if part.sort_key <= last_key)]
+        through = min([last_key, *(part.sort_key for part in others[len(due) - 1 :])])
+        through_ms = self._sign * int(through) if math.isfinite(through) else None
+        reads = [replace(part.read, through_ms=through_ms) for part in due if part.read]
         pages = await read_pages(self._read_page, reads, is_exact=True)
-        for part, read, page in zip(parts, reads, pages, strict=True):
+        for part, read, page in zip(due, reads, pages, strict=True):
             part.rows.extend(page.rows)
             self._advance(part)
             part.read = None
             if page.after is not None:
                 rows_max = min(read.rows_max * GROWTH, PORTION_ROWS_MAX)
                 part.read = replace(read, after=page.after, rows_max=rows_max)
-
-    def _sized(self, part: _Part, read: ReadRows) -> ReadRows:
-        """Fit the page to the rest of the first portion. Expect that the partition keeps its share
-        of the rows, because a series of calls goes to one partition.
-        """
-        left = self._portion_rows - self._merged_count
-        if left <= 0:
-            return read
-        expected = self._portion_rows * part.merged_count // max(1, self._merged_count)
-        return replace(read, rows_max=min(left, max(expected, read.rows_max)))
 
     def _merged(self) -> list[list[Any]]:
         """Merge rows until the next one may be in a page that is not read yet."""
@@ -237,15 +243,17 @@ class SortedScan:
         heapify(heads)
         while heads and (part := parts[heads[0][1]]).rows:
             merged.append(part.rows.popleft())
-            part.merged_count += 1
+            part.has_supplied = True
             self._advance(part)
             if part.rows or part.read:
                 heapreplace(heads, (part.sort_key, heads[0][1]))
             else:
                 heappop(heads)
-        self._merged_count += len(merged)
         return merged
 
     def _advance(self, part: _Part) -> None:
         if part.rows:
-            part.sort_key = self._sign * part.rows[0][self._time]
+            part.sort_key = self._key(part.rows[0])
+
+    def _key(self, row: list[Any]) -> int:
+        return self._sign * row[self._time]

@@ -1,7 +1,7 @@
 """Finds out from the plan of a query which rows of a table it needs.
 
-    Sort: created_at DESC, fetch=50        the first 50 rows by a time, and those of the
-      Projection                           same millisecond, whatever decides among them
+    Sort: created_at DESC, fetch=50        the first 50 rows by a time; with further keys, also
+      Projection                           those of the same millisecond
         Left Join                          adds to the rows of its left side, and drops none
           TableScan: sys_invocation        the filter is in the scan
 
@@ -38,6 +38,8 @@ class First:
     newest_first: bool
     is_filtered: bool = False
     """Whether the number counts the rows that pass a filter above the scan."""
+    with_ties: bool = True
+    """Whether it needs all rows with the time of the last one, because it sorts by further keys."""
 
 
 def first_rows(plan: Any) -> dict[str, First]:
@@ -45,7 +47,7 @@ def first_rows(plan: Any) -> dict[str, First]:
     text: str = plan.display_indent()
     found: dict[str, First] = {}
     for at, sort in enumerate(_sorts(plan)):
-        count, key = sort.get_fetch_val(), sort.sort_exprs()[0]
+        count, (key, *further) = sort.get_fetch_val(), sort.sort_exprs()
         if count is None or count > FIRST_MAX or key.expr().variant_name() != "Column":
             continue
         table, column = _source(sort.input()[0], key.expr().to_variant()) or ("", "")
@@ -55,7 +57,7 @@ def first_rows(plan: Any) -> dict[str, First]:
             continue
         is_filtered = _is_filtered(sort.input()[0])
         if not is_filtered or (at == 0 and _ends_sorted(plan)):
-            found[table] = First(column, count, not key.ascending(), is_filtered)
+            found[table] = First(column, count, not key.ascending(), is_filtered, bool(further))
     return found
 
 

@@ -48,6 +48,8 @@ class Restriction:
     """In which order, or only counted."""
     first: int = 0
     """How many rows the reader probably takes before it ends the scan; 0: all."""
+    with_ties: bool = True
+    """Whether the reader also needs all rows with the time of the last of these."""
     scopes: frozenset[str] | None = None
     is_unscoped: bool = False
     """Only rows outside of all scopes count."""

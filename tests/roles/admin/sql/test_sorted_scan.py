@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from restate_node.protocol.partition.invocation_groups import Order
 from restate_node.roles.admin.sql.partition_scans import SortedScan
 from restate_node.roles.worker.invocation_lists import MEMBERS_MAX
 from restate_node.types.introspection import SYS_INVOCATION
@@ -24,12 +25,12 @@ class Leaders:
         self._bounds = bounds
         self.pages = 0
 
-    def scan(self, reading: Reading) -> SortedScan:
+    def scan(self, reading: Reading, with_ties: bool = True) -> SortedScan:
         reads = [
             ReadRows(number, SYS_INVOCATION.name, columns=("created_at",), reading=reading)
             for number in range(len(self._times))
         ]
-        return SortedScan(self._page, self._find_bounds, SYS_INVOCATION, reads, FIRST)
+        return SortedScan(self._page, self._find_bounds, SYS_INVOCATION, reads, FIRST, with_ties)
 
     async def _find_bounds(self, _: Sequence[ReadRows]) -> dict[int, int]:
         return self._bounds
@@ -38,7 +39,11 @@ class Leaders:
         self.pages += 1
         encode(read)
         times, start = self._times[read.partition], int(read.after or 0)
-        stop = start + min(read.rows_max, MEMBERS_MAX)
+        stop = start + read.rows_max
+        if read.through_ms is not None:
+            order = Order(read.reading is Reading.NEWEST_FIRST)
+            stop = max(stop, sum(not order.is_beyond(at, read.through_ms) for at in times) + 1)
+        stop = min(stop, start + MEMBERS_MAX)
         after = b"%d" % stop if stop <= len(times) else None
         return Rows([[at_ms] for at_ms in times[start:stop]], after, read.reading)
 
@@ -47,8 +52,8 @@ class Leaders:
     ("partitions", "partition_of", "pages"),
     [
         pytest.param(24, lambda at_ms: at_ms % 24, 24, id="spread evenly"),
-        pytest.param(240, lambda at_ms: at_ms % 240, 55, id="more partitions than rows"),
-        pytest.param(24, lambda at_ms: at_ms // 100, 3, id="in series"),
+        pytest.param(240, lambda at_ms: at_ms % 240, 56, id="more partitions than rows"),
+        pytest.param(24, lambda at_ms: at_ms // 100, 1, id="in series"),
     ],
 )
 async def test_the_newest_rows_need_few_pages(
@@ -64,6 +69,25 @@ async def test_the_newest_rows_need_few_pages(
     assert rows is not None and len(rows) > FIRST
     assert rows == [[at_ms] for at_ms in newest[: len(rows)]]
     assert leaders.pages == pages
+
+
+async def test_rows_of_the_same_millisecond_come_in_the_first_portion() -> None:
+    """Goal: the reader needs no second portion to see where the time of its last row ends. Method:
+    calls arrive in batches of 40, and each batch goes to the next partition.
+    """
+    times = [[100 - number] * 40 + [50 - number] * 40 for number in range(24)]
+    leaders = Leaders(times, {number: own[0] for number, own in enumerate(times)})
+    rows = await leaders.scan(Reading.NEWEST_FIRST).next_rows()
+    assert rows is not None and rows[:81] == [[100]] * 40 + [[99]] * 40 + [[98]]
+    assert leaders.pages <= 4
+
+
+async def test_ties_are_read_only_if_the_reader_needs_them() -> None:
+    """Goal: a sort by one key is short also if all rows have one time. Method: count the rows."""
+    for with_ties, count in ((False, MEMBERS_MAX), (True, 200)):
+        scan = Leaders([[7] * 200, [6]], {0: 7, 1: 6}).scan(Reading.NEWEST_FIRST, with_ties)
+        rows = await scan.next_rows()
+        assert rows is not None and rows.count([7]) == count
 
 
 @pytest.mark.parametrize("reading", [Reading.NEWEST_FIRST, Reading.OLDEST_FIRST])
