@@ -36,7 +36,7 @@ def mapped(
 
 
 def pause_if_large(data: bytes) -> Steps[None]:
-    """End the step if a pass over the data is enough work for one step."""
+    """End the step if the data is large. The next pass over it then gets its own step."""
     if len(data) > BYTES_PER_STEP:
         yield
 

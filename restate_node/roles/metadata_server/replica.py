@@ -427,7 +427,7 @@ class Replica:
             self._on_applied(key, value)
 
     async def _compact_large_log(self) -> None:
-        """Called at ticks, because a turn that applies a large entry has enough work."""
+        """Trim the log by bytes. It runs at a tick, because applying a large entry fills a turn."""
         if self._bytes_since_snapshot > max(LOG_BYTES_MAX, self._storage.snapshot_bytes):
             await self._compact(keep=0)
 

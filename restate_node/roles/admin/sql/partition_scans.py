@@ -202,8 +202,8 @@ class SortedScan:
                 part.sort_key = self._sign * bounds[read.partition]
 
     def _last_key(self, rows: list[list[Any]]) -> float | None:
-        """A bound of the sort keys that a portion with these rows lacks; None if it is complete.
-        Ties are usual, because a busy node has many rows in one millisecond.
+        """The sort key up to which the scan must read to complete this portion; None if it is
+        complete. Ties are usual, because a busy node has many rows in one millisecond.
         """
         if (wanted := self._portion_rows - len(rows)) > 0:
             known = (row for part in self._parts for row in islice(part.rows, wanted))
@@ -215,8 +215,8 @@ class SortedScan:
         return key if self._key(rows[-1]) == key else None
 
     async def _fill(self, last_key: float) -> None:
-        """Read the partitions that hold up the merge. Read only as many at once as have supplied
-        rows so far, because a series of calls goes to one partition.
+        """Read the partitions that hold up the merge, up to the bound of the next one. A series of
+        calls goes to one partition, so a round reads no more partitions than have supplied rows.
         """
         suppliers = sum(part.has_supplied for part in self._parts)
         unread = (part for part in self._parts if part.read and not part.rows)
