@@ -144,6 +144,7 @@ def restate(request: pytest.FixtureRequest, restate_seed: int) -> Generator[Clus
     with begin(wanted, restate_seed) as run:
         request.node.stash[_RUN] = run
         yield run.cluster
+        del request.node.stash[_RUN]  # pytest keeps its items until the session ends.
 
 
 @pytest.hookimpl(wrapper=True)

@@ -140,6 +140,26 @@ def test_a_failure_tells_its_seed(pytester: pytest.Pytester) -> None:
     pytester.runpytest_inprocess(*again, "2").assert_outcomes(passed=1)
 
 
+def test_the_cluster_of_a_finished_test_is_freed(pytester: pytest.Pytester) -> None:
+    """Goal: memory does not grow with the number of tests. How: the next test looks for it."""
+    pytester.makepyfile(
+        """
+        import asyncio, gc, weakref
+
+        loops = []
+
+        async def test_first(restate):
+            loops.append(weakref.ref(asyncio.get_running_loop()))
+
+        def test_second():
+            gc.collect()
+            assert loops[0]() is None
+        """
+    )
+    outcome = pytester.runpytest_inprocess(*ALONE, *STRICT_WARNINGS, "-p", "no:asyncio")
+    outcome.assert_outcomes(passed=2)
+
+
 def test_mistakes_are_told(pytester: pytest.Pytester) -> None:
     """Goal: one line says what to change. How: wrong markers, a test that is not async, a socket
     in virtual time, a module, a service and a handler in the place of an application.

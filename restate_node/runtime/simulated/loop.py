@@ -33,11 +33,12 @@ import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Generator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+from restate_node.runtime.simulated.collector import COLLECTOR
 from restate_node.runtime.simulated.hosts import Death, Incarnation, Life, current_incarnation
 from restate_node.runtime.simulated.no_machine import NoMachine
 from restate_node.runtime.simulated.streams import Streams
@@ -560,17 +561,8 @@ def simulation(
 ) -> Generator[SimLoop]:
     """A loop, in a process state in which it is deterministic. Tasks that still run at the end are
     killed."""
-    collecting = gc.isenabled()
-    gc.disable()
-    gc.freeze()
-    loop = SimLoop(seed, options, sink)
-    try:
+    with COLLECTOR.paused(), closing(SimLoop(seed, options, sink)) as loop:
         yield loop
-    finally:
-        loop.close()
-        gc.unfreeze()
-        if collecting:
-            gc.enable()
 
 
 def simulate(
