@@ -40,8 +40,9 @@ endif
 # Tests of real processes often wait, so the others run beside them. Those print when they are done.
 quietly = said=$$($(BIN)/pytest $(1) 2>&1); code=$$?; echo "$$said"; exit $$code
 
+# Collecting all tests takes longer than most of these run, so this names their files.
 test-processes:
-	$(BIN)/pytest -m 'process and not slow'
+	@$(BIN)/pytest -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
 
 test-units:
 	@$(call quietly,-m 'not process and not slow' --ignore=tests/sim)
