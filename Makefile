@@ -40,7 +40,7 @@ endif
 # Tests of real processes often wait, so the others run beside them. Those print when they are done.
 quietly = said=$$($(BIN)/pytest $(1) 2>&1); code=$$?; echo "$$said"; exit $$code
 
-# Collecting all tests takes longer than most of these run, so this names their files.
+# This names their files, because pytest needs 15 seconds to collect all tests.
 test-processes:
 	@$(BIN)/pytest -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
 
