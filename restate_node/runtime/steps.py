@@ -29,4 +29,4 @@ def start_steps(tasks: TaskCenter, name: str, steps: Steps[None]) -> None:
         next(steps)
     except StopIteration:
         return
-    tasks.spawn(TaskKind.REQUEST, name, run_steps(steps))
+    tasks.spawn(TaskKind.BACKGROUND, name, run_steps(steps))

@@ -93,6 +93,9 @@ class TaskCenter:
     def __init__(self, *, tasks_max: int = 20_000) -> None:
         self._tasks: dict[asyncio.Task[Any], _Started] = {}
         self._tasks_max = tasks_max
+        """Limits only tasks of the kind REQUEST, whose callers get an error and retry. Other
+        tasks must run, so their owners limit their number."""
+        self._request_count = 0
         self._started = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._cause: ShutdownCause | None = None
@@ -122,9 +125,10 @@ class TaskCenter:
         self._started += 1
         self._tasks[task] = _Started(kind, self._started, on_done)
         task.add_done_callback(self._finished)
+        self._request_count += kind is TaskKind.REQUEST
         if kind.stage <= self._stopping_stage:
             task.cancel()
-        elif len(self._tasks) > self._tasks_max:
+        elif self._request_count > self._tasks_max and kind is TaskKind.REQUEST:
             task.cancel()
             logger.warning("too many tasks", task=name, tasks_max=self._tasks_max)
         return task
@@ -162,6 +166,7 @@ class TaskCenter:
 
     def _finished(self, task: asyncio.Task[Any]) -> None:
         started = self._tasks.pop(task)
+        self._request_count -= started.kind is TaskKind.REQUEST
         if not task.cancelled() and (error := task.exception()) is not None:
             self._failed(task, started, error)
         if started.on_done is not None:

@@ -162,6 +162,23 @@ def test_the_number_of_tasks_is_bounded() -> None:
     simulate(1, main)
 
 
+def test_only_requests_are_limited() -> None:
+    """Goal: many invocations neither lose their tasks nor shut out requests. Method: five where two
+    requests are allowed, before and after three requests.
+    """
+
+    async def main(loop: SimLoop) -> None:
+        center = TaskCenter(tasks_max=2)
+        others = [TaskKind.PARTITION_PROCESSOR] * 5
+        for _ in range(2):
+            kinds = [*others, *[TaskKind.REQUEST] * 3, *others]
+            tasks = [center.spawn(kind, "t", asyncio.sleep(1)) for kind in kinds]
+            await asyncio.wait(tasks)
+            assert [at for at, task in enumerate(tasks) if task.cancelled()] == [7]
+
+    simulate(1, main)
+
+
 async def test_a_task_continues_after_its_group_has_failed() -> None:
     """Goal: later timeouts of the task are timeouts. Method: a child fails while it waits."""
 
