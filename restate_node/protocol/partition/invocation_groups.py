@@ -2,7 +2,7 @@
 
     completed Greeter/greet   1 3 4 7 …      rows of the index
     paused    Greeter/greet   2 6            rows of the index
-    invoked   Greeter/greet   5 8 9          in memory
+    invoked   Greeter/greet   5 8 9          in memory, unless there are many
                               ▲ merged: 1 2 3 4 …
 
 There are two such orders: by the time of creation, and by that of the last change. A group stores a
@@ -54,6 +54,8 @@ class Traits(msgspec.Struct, frozen=True, array_like=True, gc=False):
     deployment: str | None = None
     """The deployment on which the invocations have begun."""
     is_scoped: bool = False
+    is_in_memory: bool = False
+    """The group is an `InvokedGroup`."""
 
 
 class Place(msgspec.Struct, frozen=True, gc=False):

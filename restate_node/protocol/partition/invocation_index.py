@@ -11,7 +11,8 @@ over groups, and the newest of some groups are found by merging their ends, howe
 there are.
 
 Running invocations have no rows here, but are in memory (`invoked_now`). When the store is opened,
-they are read from the table of running invocations, in steps.
+they are read from the table of running invocations, in steps. Only those above `IN_MEMORY_MAX` get
+rows, so that a backlog of calls takes no memory.
 
 The rows are derived from those of invocations, in the same write, and belong to one replica:
 the numbers of groups differ between replicas, and no comparison of replicas looks at them. A
@@ -60,8 +61,9 @@ from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.invocations import RawInvocationId
 from restate_node.types.offsets import Lsn
 
-VERSION: Final = 7
+VERSION: Final = 8
 """The version of these rows. An index of another version is rebuilt."""
+IN_MEMORY_MAX: Final = 1024
 
 _COVER: Final = INDEX + b"\x00"
 _GROUP: Final = INDEX + b"\x01"
@@ -76,7 +78,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     mutations: list[Mutation]
     groups: dict[Traits, Group]
     invoked: dict[bytes, bytes | None]
-    """The rows of running invocations by key. None for one that no longer runs."""
+    """The rows of running invocations for the memory, by key. None for one that no longer runs."""
     built: bytes
 
 
@@ -88,6 +90,7 @@ class InvocationIndex:
 
     def __init__(self, tables: TableReader, applied: Lsn) -> None:
         """Load the index from its rows. Raises CorruptTable."""
+        self._tables = tables
         self._built = b""
         """The index contains the invocations whose keys are below this one."""
         self._stored: dict[Traits, Group] = {}
@@ -107,7 +110,7 @@ class InvocationIndex:
 
     @property
     def stored_groups(self) -> Mapping[Traits, Group]:
-        """All groups except those of running invocations, which take time to compute."""
+        """All groups except those in memory, which take time to compute."""
         return self._stored
 
     @property
@@ -155,8 +158,8 @@ class InvocationIndex:
         found = running(tables, self._unread)
         for invocation in found:
             key = INVOCATION + invocation
-            if key not in self._invoked:
-                self._invoked.note(key, tables.get(key))
+            if key not in self._invoked and not self._has_rows(key, row := tables.get(key)):
+                self._invoked.note(key, row)
         is_last = not found or not running(tables, found[-1], rows_max=1)
         self._unread = None if is_last else found[-1]
 
@@ -182,26 +185,38 @@ class InvocationIndex:
         after: bytes | None,
     ) -> None:
         """Most writes only change the journal length of a running invocation: keep that cheap."""
-        is_invoked = after is not None and stage_of(key, after) == Stage.INVOKED
-        was_invoked = key in self._invoked
-        if is_invoked or was_invoked:
-            change.invoked[key] = after if is_invoked else None
-        if is_invoked and was_invoked:
+        was_in_memory = key in self._invoked
+        has_room = was_in_memory or len(self._invoked) + len(change.invoked) < IN_MEMORY_MAX
+        is_in_memory = has_room and after is not None and stage_of(key, after) == Stage.INVOKED
+        if is_in_memory or was_in_memory:
+            change.invoked[key] = after if is_in_memory else None
+        if is_in_memory and was_in_memory:
             return
-        old = None if was_invoked else _place(key, before(key))
-        new = None if is_invoked else _place(key, after)
+        row = None if was_in_memory else before(key)
+        old = _place(key, row) if self._unread is None or self._has_rows(key, row) else None
+        new = None if is_in_memory else _place(key, after)
         if old == new:
             return
-        if old is not None and old.traits.stage is not Stage.INVOKED:
+        if old is not None:
             group = self._group(change, old.traits)
             change.groups[old.traits] = group.without_member()
-            for row in member_keys(group, old, key[KIND_BYTES:]):
-                change.mutations.append(Mutation(row, None))
+            for member in member_keys(group, old, key[KIND_BYTES:]):
+                change.mutations.append(Mutation(member, None))
         if new is not None:
             group = self._group(change, new.traits)
             change.groups[new.traits] = group.with_member(new)
-            for row in member_keys(group, new, key[KIND_BYTES:]):
-                change.mutations.append(Mutation(row, b""))
+            for member in member_keys(group, new, key[KIND_BYTES:]):
+                change.mutations.append(Mutation(member, b""))
+
+    def _has_rows(self, key: bytes, row: bytes | None) -> bool:
+        """False for a running invocation that was in memory before the store was opened."""
+        place = _place(key, row)
+        if place is None or place.traits.stage is not Stage.INVOKED:
+            return place is not None
+        if (group := self._stored.get(place.traits)) is None:
+            return False
+        member = member_keys(group, place, key[KIND_BYTES:])[0]
+        return bool(self._tables.scan(member, member + b"\x00", rows_max=1))
 
     def _group(self, change: Change, traits: Traits) -> Group:
         """The group, with the change so far applied."""

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from restate_node.protocol.partition.invocation_groups import InvokedGroup, Place, Traits, place_of
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.types.invocations import RawInvocationId
@@ -23,15 +25,17 @@ class InvokedNow:
     """The running invocations of one partition, by the keys of their rows."""
 
     def __init__(self) -> None:
-        self._rows: dict[bytes, bytes] = {}
-        self._unread: set[bytes] = set()
+        self._unread: dict[bytes, bytes] = {}
         self._read: dict[bytes, Place] = {}
         """The invocations whose rows were decoded."""
         self._groups: dict[Traits, dict[RawInvocationId, Place]] = {}
         """The same invocations, by group."""
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._rows
+        return key in self._unread or key in self._read
+
+    def __len__(self) -> int:
+        return len(self._unread) + len(self._read)
 
     def note(self, key: bytes, row: bytes | None) -> None:
         """Record the row of a running invocation, or None if it no longer runs."""
@@ -41,23 +45,24 @@ class InvokedNow:
             if not group:
                 del self._groups[place.traits]
         if row is None:
-            self._rows.pop(key, None)
-            self._unread.discard(key)
+            self._unread.pop(key, None)
             return
-        self._rows[key] = row
-        self._unread.add(key)
+        self._unread[key] = row
         if len(self._unread) >= UNREAD_MAX:
             self._read_all()
 
     def groups(self) -> dict[Traits, InvokedGroup]:
         """All groups that have members."""
         self._read_all()
-        return {traits: InvokedGroup.of(places) for traits, places in self._groups.items()}
+        return {
+            replace(traits, is_in_memory=True): InvokedGroup.of(places)
+            for traits, places in self._groups.items()
+        }
 
     def _read_all(self) -> None:
-        for key in self._unread:
+        for key, row in self._unread.items():
             invocation = _invocation(key)
-            place = place_of(invocation, self._rows[key])
+            place = place_of(invocation, row)
             assert place is not None, "what is invoked is not forgotten"
             self._read[key] = place
             self._groups.setdefault(place.traits, {})[invocation] = place

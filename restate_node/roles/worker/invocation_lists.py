@@ -23,6 +23,7 @@ from restate_node.protocol.partition.invocation_groups import (
     Traits,
     members,
     one_of_each_key,
+    place_of,
 )
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import (
@@ -313,13 +314,28 @@ def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, lis
     """The runs that the invoker has begun, by group and status."""
     found: dict[Traits, dict[str, list[Member]]] = {}
     runs = {run.invocation: run for run in view.invoker.begun()}
+    for invocation, traits, created_at_ms in _places(view, groups, set(runs)):
+        member, status = Member(created_at_ms, invocation), status_of_run(runs[invocation])
+        found.setdefault(traits, {}).setdefault(status, []).append(member)
+    return found
+
+
+def _places(
+    view: View, groups: dict[Traits, Group], left: set[RawInvocationId]
+) -> Iterator[tuple[RawInvocationId, Traits, int]]:
+    """Those of `left` that are in an invoked group, with the group and their time of creation."""
+    with_rows: set[Traits] = set()
     for traits, group in groups.items():
         if isinstance(group, InvokedGroup):
-            for invocation in runs.keys() & group.places.keys():
-                member = Member(group.places[invocation].created_at_ms, invocation)
-                status = status_of_run(runs[invocation])
-                found.setdefault(traits, {}).setdefault(status, []).append(member)
-    return found
+            for invocation in left & group.places.keys():
+                left.remove(invocation)
+                yield invocation, traits, group.places[invocation].created_at_ms
+        elif traits.stage is Stage.INVOKED:
+            with_rows.add(traits)
+    for invocation in left if with_rows else ():
+        row = view.store.get(INVOCATION + invocation)
+        if row and (place := place_of(invocation, row)) and place.traits in with_rows:
+            yield invocation, place.traits, place.created_at_ms
 
 
 def _status(table: SqlTable, stage: Stage) -> str:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import islice
 
+import pytest
+
+from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.invocation_groups import Order, members
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import (
@@ -57,10 +61,22 @@ def test_the_newest_are_found_without_looking_into_all_groups() -> None:
         assert tables.looks < 10
 
 
-def test_running_invocations_are_read_in_steps() -> None:
-    """Goal: a store with hundreds of thousands of them opens at once, and lists miss none. Method:
-    open an index of ten; before each step one of them ends and another one begins.
+def test_an_index_of_another_version_is_not_used(monkeypatch) -> None:
+    """Goal: the store builds it anew. Method: write with the version before, and open twice."""
+    tables, version = Tables(), invocation_index.VERSION
+    monkeypatch.setattr(invocation_index, "VERSION", version - 1)
+    tables.write(InvocationIndex(tables, Lsn(0)).change([], tables.get, Lsn(1)).mutations)
+    assert InvocationIndex(tables, Lsn(1)).is_complete
+    monkeypatch.setattr(invocation_index, "VERSION", version)
+    assert not InvocationIndex(tables, Lsn(1)).has_begun
+
+
+@pytest.mark.parametrize("in_memory_max", [0, 3, 100])
+def test_running_invocations_are_read_in_steps(in_memory_max: int, monkeypatch) -> None:
+    """Goal: a store with hundreds of thousands of them opens at once, lists miss none, and few are
+    in memory. Method: open an index of ten; before each step one of them ends and another begins.
     """
+    monkeypatch.setattr(invocation_index, "IN_MEMORY_MAX", in_memory_max)
     tables, lsn = Tables(), 0
     index = InvocationIndex(tables, Lsn(0))
 
@@ -85,5 +101,11 @@ def test_running_invocations_are_read_in_steps() -> None:
         index.read_invoked(tables)
         steps += 1
     assert steps > 1
-    sizes = {traits.stage: group.size for traits, group in index.groups.items()}
+    sizes, in_memory = Counter(), 0
+    for traits, group in index.groups.items():
+        assert len(list(members(tables, [group], Order(newest_first=False)))) == group.size
+        sizes[traits.stage] += group.size
+        in_memory += group.size * traits.is_in_memory
     assert sizes == {Stage.INVOKED: 10, Stage.PAUSED: steps}
+    # Those that were in memory before the store was opened come on top of the limit.
+    assert min(in_memory_max, 10) <= in_memory <= 2 * in_memory_max

@@ -11,6 +11,7 @@ import pytest
 from listed_rows import TARGETS, P, some_record, view_of
 from msgspec.structs import replace
 
+from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     Stage,
@@ -140,7 +141,14 @@ async def write_as_before(disk: Disk, rng: Random) -> None:
     await rows.close()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.fixture(params=range(12))
+def seed(request, monkeypatch) -> int:
+    """With odd seeds, most running invocations do not fit into the memory of the index."""
+    if request.param % 2:
+        monkeypatch.setattr(invocation_index, "IN_MEMORY_MAX", request.param // 4)
+    return request.param
+
+
 def test_the_index_agrees_with_the_rows(seed: int) -> None:
     """Goal: a list or a count from the index is that of a scan, whatever happened. How: random
     lives of invocations, a crash, then records that another release applied.
@@ -162,7 +170,6 @@ def test_the_index_agrees_with_the_rows(seed: int) -> None:
     run(main, seed)
 
 
-@pytest.mark.parametrize("seed", range(12))
 def test_the_index_is_built_anew_after_another_release(seed: int) -> None:
     """Goal: records that a release without index applied are in the lists again, and until then
     rows are read by key. How: such a write, then commits between the steps of the building.
