@@ -57,6 +57,7 @@ from restate_node.roles.log_server.start import prepare
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
 from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshot_repository import (
     RepositoryIdentity,
@@ -367,6 +368,7 @@ class Node:
             service_control,
             self.memory,
             self.cluster_format,
+            slots=Slots(self.shares.queued_runs_max),
             meters=self.ports.meters,
             tracer=self.ports.tracer,
         )

@@ -6,8 +6,9 @@
     queries         1/3           8 GiB             processes of SQL queries (`roles.admin.sql`)
     record cache    1/16          an option         records that readers may want soon
     stores          1/16          an option         caches and write buffers of RocksDB
+    queued runs     1/16                            invocations that wait for a slot
     free heap       1/8           256 MiB           the next large message
-    the rest        1/6                             the program, connections, small messages
+    the rest        1/10                            the program, connections, small messages
 
 Invariant: the shares never exceed the whole. Snapshots need none: they move in pieces of 2 MiB, of
 few files at a time.
@@ -29,6 +30,8 @@ QUERY_BYTES_MAX: Final = 1024 * MEBIBYTE
 QUERIES_MAX: Final = 8
 STORES_BYTES_MAX: Final = 72 * MEBIBYTE
 FREE_HEAP_BYTES_MAX: Final = 256 * MEBIBYTE
+QUEUED_RUN_BYTES: Final = 256
+"""What an entry of `protocol.invocation.run_queue` takes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,8 @@ class MemoryShares:
     record_cache: int
     block_cache: int
     write_buffers: int
+    queued_runs_max: int
+    """How many runs may wait for a slot."""
     free_heap: int
 
     @classmethod
@@ -58,5 +63,6 @@ class MemoryShares:
             record_cache=free_bytes // 16,
             block_cache=stores_bytes // 9,
             write_buffers=stores_bytes // 9 * 8,
+            queued_runs_max=free_bytes // 16 // QUEUED_RUN_BYTES,
             free_heap=min(free_bytes // 8, FREE_HEAP_BYTES_MAX),
         )

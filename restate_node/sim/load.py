@@ -7,8 +7,8 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from restate_node.protocol.partition import value_table
-from restate_node.roles.worker.invoker import run
+from restate_node.protocol.partition import invocation_index, value_table
+from restate_node.roles.worker.invoker import run, slots
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.wire import service_pieces
@@ -49,18 +49,25 @@ class Load:
     """The seed for rules and for calls in scopes. None: the run has neither."""
     has_large_values: bool = False
     """Nearly all values of handlers count as large, and are deleted soon without holders."""
+    slots_max: int | None = None
+    """A node runs only this many invocations at a time, so that a backlog builds up."""
 
     def substitutions(self) -> list[Substitution]:
         """Replace constants of the product during a run."""
-        # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
-        slots = [] if self.limits_seed is None else [replaced(run, "SLOT_KEPT_MS_MAX", 55)]
+        limits: list[Substitution] = []
+        if self.limits_seed is not None:
+            # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
+            limits.append(replaced(run, "SLOT_KEPT_MS_MAX", 55))
+        if self.slots_max is not None:
+            limits.append(replaced(slots, "SLOTS_MAX", self.slots_max))
+            limits.append(replaced(invocation_index, "IN_MEMORY_MAX", self.slots_max))
         if not self.has_large_values:
-            return slots
+            return limits
         # Each call of a counter writes all its tokens, and waits for the log after each piece. A
         # single counter gets so many tokens that small pieces would take longer than V3 allows.
         piece_bytes = 48 if self.keys_max > 1 else 192
         return [
-            *slots,
+            *limits,
             replaced(service_pieces, "INLINE_BYTES_MAX", 2),
             replaced(service_pieces, "PIECE_BYTES", piece_bytes),
             replaced(value_table, "KEPT_MS", 1500),
@@ -69,6 +76,7 @@ class Load:
 
 LOAD_PROBABILITY: Final = 0.6
 LIMITS_PROBABILITY: Final = 0.35
+FEW_SLOTS_PROBABILITY: Final = 0.15
 
 
 def choose_load(rng: Random) -> Load | None:
@@ -95,6 +103,13 @@ def with_limits(load: Load | None, rng: Random) -> Load | None:
     if load is None or rng.random() >= LIMITS_PROBABILITY:
         return load
     return replace(load, limits_seed=rng.getrandbits(32))
+
+
+def with_few_slots(load: Load | None, rng: Random) -> Load | None:
+    """In some runs with invocations, the nodes reach their limit of running handlers."""
+    if load is None or rng.random() >= FEW_SLOTS_PROBABILITY:
+        return load
+    return replace(load, slots_max=rng.choice((4, 8)))
 
 
 def _services(rng: Random) -> SimServiceOptions:

@@ -37,7 +37,7 @@ from restate_node.sim.history import (
 from restate_node.sim.history_cluster import QuietBegan, QuietEnded, StrainBegan, StrainEnded
 from restate_node.sim.history_invocations import InvocationAnswered
 from restate_node.sim.injection import carry_out
-from restate_node.sim.load import choose_load, with_limits
+from restate_node.sim.load import choose_load, with_few_slots, with_limits
 from restate_node.sim.mutant import known_mutants
 from restate_node.sim.nemesis import Fault, plan_all
 from restate_node.sim.nemesis_strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
@@ -387,9 +387,8 @@ def _scenario(streams: Streams) -> Scenario:
         scenario = replace(scenario, has_schedules=True)
     if streams.stream("ingestion").random() < ingestion.PROBABILITY:
         scenario = replace(scenario, has_ingestion=True)
-    return replace(
-        scenario, load=with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
-    )
+    load = with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
+    return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 
 
 def _setting(streams: Streams) -> WorldOptions:

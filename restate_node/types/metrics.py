@@ -87,7 +87,8 @@ ATTEMPT_DURATION: Final = _INVOKER.summary(
 )
 SLOTS: Final = _INVOKER.gauge(
     "restate_invoker_concurrency_limit",
-    "Invocations that may run at once. It is the sum over the partitions led here.",
+    "Invocations that may run at once. It is the sum over the partitions led here, up to the "
+    "limit of a node.",
 )
 SLOTS_ACQUIRED: Final = _INVOKER.counter(
     "restate_invoker_concurrency_slots_acquired", "Runs of invocations that began."

@@ -336,7 +336,10 @@ class InvokerOptions:
         int, size("Largest message from a service.", follows=_MESSAGES)
     ] = 32 * MEBIBYTE
     concurrent_invocations_limit: Annotated[
-        int, count("Invocations that run at a time per partition.", minimum=1)
+        int,
+        count(
+            "Invocations that run at a time per partition. A node runs at most 24,000.", minimum=1
+        ),
     ] = 1000
     eager_state_size_limit_bytes: Annotated[
         int,

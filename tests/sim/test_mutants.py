@@ -84,6 +84,7 @@ FIRST_SEEDS = {
     "lost-outbox-message": 253,
     "name-is-one-node": 2,
     "patch-under-handler": 246,
+    "queued-run-forgotten": 9,
     "raft-commits-alone": 295,
     "reference-without-value": 57,
     "restart-is-only-said": 189,

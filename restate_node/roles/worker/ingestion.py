@@ -28,8 +28,8 @@ BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit for the backlog of one producer in one partition."""
 QUEUED_RUNS_MAX: Final = 256
 """The limit for one partition. Each run that waits for the invoker takes memory."""
-TASKS_MAX: Final = 10_000
-"""The limit for the node. Half of the task center stays free for other clients."""
+RUNNING_MAX: Final = 10_000
+"""The limit for the node. Its other slots stay free for other clients."""
 ROOM_PAUSE_S: Final = 0.05
 TURN_S_MAX: Final = 1.0
 """A partition whose log is unavailable must not keep the turn."""
@@ -50,7 +50,7 @@ class Backlogs:
         self._store = store
         self._term = term
         self._invoker = invoker
-        self._tasks = context.tasks
+        self._slots = context.services.slots
         self._pace = context.drain_pace
         self.grew = asyncio.Event()
         self.drained = asyncio.Event()
@@ -89,6 +89,6 @@ class Backlogs:
     def _has_room(self) -> bool:
         return (
             self._invoker.queued_count < QUEUED_RUNS_MAX
-            and len(self._tasks) < TASKS_MAX
+            and self._slots.running_count < RUNNING_MAX
             and not self._term.is_full
         )

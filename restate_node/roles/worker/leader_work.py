@@ -129,7 +129,7 @@ class LeaderWork:
         )
         self._observer = InvocationObserver(partition.id, store, context)
         runs = RunContext(store, services, self, context.tasks, context.clock, context.rng)
-        self.invoker = Invoker(runs, self._observer)
+        self.invoker = Invoker(runs, self._observer, term.over.set)
         self.rules = RuleFeed(partition.key_range, store, term, context.rules)
         self._backlogs = Backlogs(partition, store, term, self.invoker, context)
         self._tasks: list[asyncio.Task[None]] = []
@@ -247,6 +247,9 @@ class LeaderWork:
             return
         key = partition_key_of_id(call.id)
         self._admit(key)
+        if self.invoker.is_full_for(call.target.service):
+            text = f"too many calls of {call.target.service} wait for their turn; retry"
+            raise RpcFailure(RpcCode.OVERLOADED, text)
         joins = call.target.kind is not TargetKind.WORKFLOW_RUN
         self._submissions.submitted(call.id, call.random_seed, reply, request.wait, joins)
 

@@ -16,6 +16,7 @@ from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_groups import Group, Order, members
 from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.slots import SLOTS_MAX
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.roles.worker.processor import PartitionProcessor, ProcessorLife
 from restate_node.runtime.meters import Readings
@@ -80,8 +81,8 @@ class PartitionMetrics:
 
     def _slots(self, leaders: Sequence[ProcessorLife]) -> Readings:
         limit = self._context.services.options.concurrent_invocations_limit
-        in_use = sum(len(life.duty.work.invoker.begun()) for life in leaders)
-        yield metrics.SLOTS, limit * len(leaders)
+        in_use = self._context.services.slots.running_count
+        yield metrics.SLOTS, min(limit * len(leaders), SLOTS_MAX)
         yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - in_use
 
     def _queues(self, leaders: Sequence[ProcessorLife]) -> Readings:
@@ -91,7 +92,7 @@ class PartitionMetrics:
         oldest_ms = dict.fromkeys(map(label, registered), now_ms)
         lengths, paused = Counter[str](), Counter[str]()
         for life in leaders:
-            for name, length, since_ms in (*_inboxed(life.store), *_without_slot(life)):
+            for name, length, since_ms in (*_inboxed(life.store), *life.duty.work.invoker.queued()):
                 service = label(name)
                 lengths[service] += length
                 oldest_ms[service] = min(since_ms, oldest_ms.get(service, now_ms))
@@ -136,11 +137,3 @@ def _inboxed(store: PartitionStore) -> Iterator[tuple[str, int, int]]:
         for service, groups in _groups(store, Stage.INBOXED, Stage.READY).items():
             if first := next(members(store.summaries, groups, by_last_change), None):
                 yield service, sum(group.size for group in groups), first.at_ms
-
-
-def _without_slot(life: ProcessorLife) -> Iterator[tuple[str, int, int]]:
-    """For each service, how many invocations wait in the invoker, and since when."""
-    times_ms = defaultdict[str, list[int]](list)
-    for service, since_ms in life.duty.work.invoker.queued():
-        times_ms[service].append(since_ms)
-    return ((service, len(times), min(times)) for service, times in times_ms.items())

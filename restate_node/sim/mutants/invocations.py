@@ -12,6 +12,7 @@ import msgspec
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation import session
+from restate_node.protocol.invocation.run_queue import RunQueue
 from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import patch_state, progress
 from restate_node.protocol.partition.effects import Effect
@@ -132,6 +133,11 @@ def suspended_for_itself(*_: object) -> None:
     """An invocation is suspended until a step of its own has a result, which only its next
     attempt can bring (V3).
     """
+
+
+@mutant(RunQueue, "add")
+def queued_run_forgotten(*_: object) -> None:
+    """A leader forgets a run for which its node has no slot (V3)."""
 
 
 @mutant(lifecycle, "write_entry")

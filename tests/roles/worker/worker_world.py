@@ -21,6 +21,7 @@ from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
 from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshot_repository import (
     RepositoryIdentity,
@@ -361,6 +362,7 @@ class Worker:
             journal_codec,
             service_control,
             MemoryBudget(1024 * 1024),
+            slots=Slots(world.queued_runs_max),
             meters=self.meters,
             tracer=world.tracer,
         )
@@ -442,6 +444,7 @@ class World:
         self.metadata = MemoryMetadata()
         self.table = Watch(PartitionTable.equal_ranges(1))
         self.workers: list[Worker] = []
+        self.queued_runs_max = 1000
         self.services = SimServices(loop, loop.streams.stream("services"), tracer=loop.trace)
         self.schema = Watch(Schema(Version(0)))
         self.defaults = HandlerDefaults()

@@ -14,6 +14,7 @@ import structlog
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.roles.worker.invoker.place import AttemptPlace, Places
+from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
@@ -45,6 +46,7 @@ class Services:
     journal: JournalCodec
     frames: ServiceCodec
     memory: MemoryBudget
+    slots: Slots = field(kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
     cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT

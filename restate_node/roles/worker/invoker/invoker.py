@@ -1,21 +1,24 @@
 """Runs the invocations of one partition, as long as this node leads it.
 
-    RunInvocation ─▶ queue ─▶ a run, of at most `concurrent_invocations_limit` at once
+    RunInvocation ─▶ queue ─▶ a run, if the partition and the node (`slots`) have room for it
     Stored        ─▶ the run: it notifies its SDK
     StopRun       ─▶ the run is cancelled
 
 A new leader reads from the tables which invocations have to run. After that, effects of applied
 records name them. Both may name the same run; the invoker starts it once.
+
+Invariant: a run stays here until it has reported its end, or the log stops it, or the term ends.
+
+Drives `protocol.invocation.run_queue`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections.abc import Callable, Iterator
 from functools import partial
 
-import structlog
-
+from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
 from restate_node.protocol.partition.effects import RunInvocation, Stored
 from restate_node.protocol.partition.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
@@ -25,82 +28,85 @@ from restate_node.runtime.tasks import TaskKind
 from restate_node.types import metrics
 from restate_node.types.invocations import RawInvocationId
 
-logger = structlog.get_logger(__name__)
-
 
 class Invoker:
     """The runs of one leadership term."""
 
-    def __init__(self, context: RunContext, observer: InvocationObserver) -> None:
+    def __init__(
+        self, context: RunContext, observer: InvocationObserver, end_term: Callable[[], None]
+    ) -> None:
         self._context = context
         self._running_max = context.services.options.concurrent_invocations_limit
+        self._slots = context.services.slots
         self._observer = observer
+        self._end_term = end_term
         self._runs: dict[RawInvocationId, InvocationRun] = {}
-        self._running: dict[RawInvocationId, asyncio.Task[None]] = {}
-        self._waiting: deque[RawInvocationId] = deque()
-        self._closed = False
+        self._tasks: dict[RawInvocationId, asyncio.Task[None]] = {}
+        self._queue = RunQueue()
+        self._named: set[RawInvocationId] | None = set()
+        """The invocations that effects have named, until `begin` has read the tables."""
 
     async def begin(self) -> None:
-        """Queue the invocations that the tables list as running, in steps: there may be many."""
-        found = running(self._context.store)
+        """Add the invocations that the tables list as running, in steps: there may be many."""
+        store, named = self._context.store, self._named
+        assert named is not None, "an invoker begins once"
+        found = running(store)
         while found:
             for invocation in found:
-                record = read_invocation(self._context.store, invocation)
+                record = None if invocation in named else read_invocation(store, invocation)
                 if record is not None:
-                    self.run(RunInvocation(invocation, record.run))
+                    self._add(invocation, record.run)
             await asyncio.sleep(0)
-            found = running(self._context.store, found[-1])
+            found = running(store, found[-1])
+        self._named = None
 
     def close(self) -> None:
         """Stop all runs. Their progress is stored in the tables."""
-        self._closed = True
-        self._waiting.clear()
-        for task in self._running.values():
+        self._slots.queued_count -= self._queue.size
+        tasks, self._tasks, self._runs, self._queue = self._tasks, {}, {}, RunQueue()
+        for task in tasks.values():
             task.cancel()
-        self._running.clear()
-        self._runs.clear()
+        self._slots.release(len(tasks))
 
     @property
     def queued_count(self) -> int:
         """The number of runs that wait for their turn."""
-        return len(self._waiting)
+        return self._queue.size
+
+    def is_full_for(self, service: str) -> bool:
+        """Whether a new call would add to a backlog for which the node has no more memory."""
+        return self._queue.has_service(service) and self._slots.are_queues_full
 
     def find(self, invocation: RawInvocationId) -> InvocationRun | None:
         """The run of an invocation, for introspection."""
+        if self._queue.size and (queued := self._queue.find(invocation)) is not None:
+            return InvocationRun(invocation, queued.number, self._context, self._observer)
         return self._runs.get(invocation)
 
     def begun(self) -> list[InvocationRun]:
         """The runs that have a task. The others wait for their turn."""
-        return [self._runs[invocation] for invocation in self._running if invocation in self._runs]
+        return list(self._runs.values())
 
-    def queued(self) -> list[tuple[str, int]]:
-        """For each run that waits for its turn: the service, and since when."""
-        return [run.queued for run in self._runs.values() if run.queued is not None]
+    def queued(self) -> Iterator[tuple[str, int, int]]:
+        """For each service, how many runs wait for their turn, and since when."""
+        return self._queue.services()
 
     # ------------------------------------------------------------ what the log says
 
     def run(self, effect: RunInvocation) -> None:
-        """Queue a run, unless it is known. It replaces an older run of the same invocation."""
-        known = self._runs.get(effect.invocation)
-        if known is not None:
-            if known.number >= effect.run:
-                return
-            self.stop(effect.invocation)
-        run = InvocationRun(effect.invocation, effect.run, self._context, self._observer)
-        self._runs[effect.invocation] = run
-        if self._waiting or len(self._running) >= self._running_max:
-            self._waiting.append(effect.invocation)
-            run.note_queued()
-        else:
-            self._start(run)
+        """Add a run. It replaces an older run of the same invocation."""
+        if self._named is not None:
+            self._named.add(effect.invocation)
+        self.stop(effect.invocation)
+        self._add(effect.invocation, effect.run)
 
     def stop(self, invocation: RawInvocationId) -> None:
         """Stop the run of the invocation, if there is one."""
-        self._runs.pop(invocation, None)
-        task = self._running.pop(invocation, None)
-        if task is not None:
+        if (task := self._tasks.get(invocation)) is not None:
             task.cancel()
-            self._start_waiting()
+            self._release(invocation)
+        elif self._queue.size and self._queue.remove(invocation):
+            self._slots.queued_count -= 1
 
     def stored(self, effect: Stored) -> None:
         """Entries of a run are in the journal."""
@@ -116,24 +122,44 @@ class Invoker:
 
     # ------------------------------------------------------------ inside
 
-    def _start_waiting(self) -> None:
-        while self._waiting and len(self._running) < self._running_max:
-            invocation = self._waiting.popleft()
-            run = self._runs.get(invocation)
-            if run is not None and invocation not in self._running:
-                self._start(run)
+    def _add(self, invocation: RawInvocationId, number: int) -> None:
+        if not self._queue.size and len(self._runs) < self._running_max and self._slots.has_free:
+            self._start(invocation, number)
+        elif (record := read_invocation(self._context.store, invocation)) is not None:
+            queued = QueuedRun(number, record.modified_at_ms)
+            self._queue.add(record.target.service, invocation, queued)
+            self._slots.queued_count += 1
+            self._ask_for_slot()
 
-    def _start(self, run: InvocationRun) -> None:
-        self._running[run.invocation] = self._context.tasks.spawn(
+    def _ask_for_slot(self) -> None:
+        if self._queue.size and len(self._runs) < self._running_max:
+            self._slots.wait(self._start_next)
+
+    def _start_next(self) -> None:
+        if self._queue.size:
+            invocation, queued = self._queue.pop()
+            self._slots.queued_count -= 1
+            self._start(invocation, queued.number)
+            self._ask_for_slot()
+
+    def _start(self, invocation: RawInvocationId, number: int) -> None:
+        run = InvocationRun(invocation, number, self._context, self._observer)
+        self._runs[invocation] = run
+        self._tasks[invocation] = self._context.tasks.spawn(
             TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
         )
+        self._slots.running_count += 1
         self._context.services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
 
     def _ended(self, run: InvocationRun, task: asyncio.Task[None]) -> None:
-        if self._running.get(run.invocation) is not task:
+        if self._runs.get(run.invocation) is not run:
             return
-        del self._running[run.invocation]
-        if self._runs.get(run.invocation) is run:
-            del self._runs[run.invocation]
-        if self._waiting and not self._closed:
-            self._start_waiting()
+        if task.cancelled() or task.exception() is not None:
+            self._end_term()  # The run has not reported its end: the next term finds it.
+        else:
+            self._release(run.invocation)
+
+    def _release(self, invocation: RawInvocationId) -> None:
+        del self._runs[invocation], self._tasks[invocation]
+        self._ask_for_slot()
+        self._slots.release(1)

@@ -53,6 +53,7 @@ from restate_node.runtime.services import Headers
 from restate_node.types.attempts import (
     ATTEMPT_FAILED,
     AttemptFailure,
+    ErrorCode,
     SessionBegin,
 )
 from restate_node.types.invocations import Failure, RawInvocationId, id_text
@@ -121,17 +122,9 @@ class InvocationRun:
         self.next_retry_ms: int | None = None
         self.deployment: str | None = None
         self.server: str | None = None
-        self.queued: tuple[str, int] | None = None
-        """While the run waits for its turn: its service, and since when."""
-
-    def note_queued(self) -> None:
-        """The run cannot begin at once."""
-        if (record := read_invocation(self._context.store, self.invocation)) is not None:
-            self.queued = record.target.service, record.modified_at_ms
 
     async def drive(self) -> None:
         """Retry until an end is reported. Cancellation-safe: the journal has the progress."""
-        self.queued = None
         try:
             while True:
                 spans = self._observer.spans
@@ -210,6 +203,10 @@ class InvocationRun:
         attempt = self.attempt = Attempt(self, place, self._context)
         try:
             result = await attempt.drive(head)
+        except RunIsOver:
+            raise
+        except Exception as error:
+            result = self._unexpected(error)
         finally:
             if not self._unwritten:
                 self.memory.clear()
@@ -311,6 +308,12 @@ class InvocationRun:
         )
 
     # ------------------------------------------------------------ failures
+
+    def _unexpected(self, error: Exception) -> AttemptFailure:
+        """A fault of this node fails only the attempt, so the retry policy applies."""
+        logger.exception("internal error in an attempt", invocation=id_text(self.invocation))
+        text = f"internal error ({type(error).__name__}): the log of the leader has the details"
+        return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
     def _end_after(self, failure: AttemptFailure) -> bool:
         """Note the failure; True when it ends the run."""

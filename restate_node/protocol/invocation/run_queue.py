@@ -1,0 +1,79 @@
+"""The runs of a partition that wait for a slot.
+
+    Mailer    1 2 3 4 5 6 …     services take turns: 1, a, 2, b, 3, 4 …
+    Greeter   a b               so the backlog of one service does not hold up the others
+
+There may be millions, so an entry is small, and the garbage collector does not track it.
+
+Driven by the invoker of a partition's leader.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from restate_node.types.invocations import RawInvocationId
+
+OLDEST_SEARCHED_MAX: Final = 256
+"""A new leader queues runs by their ids, which are random. This many give a good estimate."""
+
+
+class QueuedRun(msgspec.Struct, frozen=True, gc=False):
+    """Which run of an invocation waits, and since when."""
+
+    number: int
+    since_ms: int
+
+
+class RunQueue:
+    """Holds at most one run of each invocation."""
+
+    def __init__(self) -> None:
+        self._lines = OrderedDict[str, OrderedDict[RawInvocationId, QueuedRun]]()
+        """By service, in the order of their turns. No line is empty."""
+        self.size = 0
+
+    def has_service(self, service: str) -> bool:
+        """Whether runs of this service wait."""
+        return service in self._lines
+
+    def find(self, invocation: RawInvocationId) -> QueuedRun | None:
+        """The waiting run of an invocation."""
+        return next((line[invocation] for line in self._lines.values() if invocation in line), None)
+
+    def services(self) -> Iterator[tuple[str, int, int]]:
+        """For each service, how many runs wait, and since when."""
+        for service, line in self._lines.items():
+            first = islice(line.values(), OLDEST_SEARCHED_MAX)
+            yield service, len(line), min(run.since_ms for run in first)
+
+    def add(self, service: str, invocation: RawInvocationId, run: QueuedRun) -> None:
+        """Append a run to the line of its service."""
+        line = self._lines.get(service) or self._lines.setdefault(service, OrderedDict())
+        assert invocation not in line, "an invocation waits only once"
+        line[invocation] = run
+        self.size += 1
+
+    def pop(self) -> tuple[RawInvocationId, QueuedRun]:
+        """Take the next run. The queue MUST NOT be empty."""
+        service, line = self._lines.popitem(last=False)
+        entry = line.popitem(last=False)
+        if line:
+            self._lines[service] = line
+        self.size -= 1
+        return entry
+
+    def remove(self, invocation: RawInvocationId) -> bool:
+        """Take out the run of an invocation. False if none waits."""
+        for service, line in self._lines.items():
+            if line.pop(invocation, None) is not None:
+                if not line:
+                    del self._lines[service]
+                self.size -= 1
+                return True
+        return False

@@ -1,0 +1,57 @@
+"""The order and the size of the queue of runs."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
+from restate_node.protocol.memory_shares import QUEUED_RUN_BYTES
+from restate_node.types.invocations import raw_id
+
+
+def queue_of(services: str) -> RunQueue:
+    """Run n is of the service with the nth letter, and waits since the time n."""
+    queue = RunQueue()
+    for number, service in enumerate(services):
+        queue.add(service, raw_id(1, number), QueuedRun(1, number))
+    return queue
+
+
+def drained(queue: RunQueue) -> list[int]:
+    return [queue.pop()[1].since_ms for _ in range(queue.size)]
+
+
+def test_services_take_turns() -> None:
+    """Goal: a backlog holds up only its own service, whose runs keep their order."""
+    queue = queue_of("aaaabbc")
+    assert drained(queue) == [0, 4, 6, 1, 5, 2, 3]
+    assert (queue.size, queue.has_service("a")) == (0, False)
+
+
+def test_a_removed_run_leaves_no_trace() -> None:
+    """Goal: killed invocations neither run nor count. Method: a head, and a whole line."""
+    queue = queue_of("aaab")
+    assert [queue.remove(raw_id(1, number)) for number in (0, 3, 3)] == [True, True, False]
+    assert [queue.find(raw_id(1, number)) for number in (0, 1)] == [None, QueuedRun(1, 1)]
+    assert list(queue.services()) == [("a", 2, 1)]
+    assert drained(queue) == [1, 2]
+
+
+def test_the_age_does_not_depend_on_the_order() -> None:
+    """Goal: a new leader reports the age of a backlog, too. Method: the oldest run comes last."""
+    queue = queue_of("")
+    for since_ms in (7, 9, 2):
+        queue.add("a", raw_id(1, since_ms), QueuedRun(1, since_ms))
+    assert list(queue.services()) == [("a", 3, 2)]
+
+
+def test_an_entry_fits_into_its_share() -> None:
+    """Goal: the memory budget counts an entry correctly. Method: measure 5,000 with their ids."""
+    tracemalloc.start()
+    try:
+        before_bytes = tracemalloc.get_traced_memory()[0]
+        queue = queue_of("a" * 5000)
+        size_bytes = tracemalloc.get_traced_memory()[0] - before_bytes
+    finally:
+        tracemalloc.stop()
+    assert size_bytes / queue.size <= QUEUED_RUN_BYTES
