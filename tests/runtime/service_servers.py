@@ -107,6 +107,8 @@ class ServerPlan:
     """After GOAWAY nothing that was begun is answered, and the next frame ends the connection."""
     refuse_first: int = 0
     """Answer so many streams, over all connections, with REFUSED_STREAM."""
+    greeted_max: int | None = None
+    """Later connections get no answer, as from a saturated service."""
     connections: list[Http2Server] = field(default_factory=list)
     paths: list[str] = field(default_factory=list)
     headers: list[Headers] = field(default_factory=list)
@@ -136,6 +138,8 @@ class Http2Server(asyncio.Protocol):
             },
         )
         self.library.initiate_connection()
+        if self.plan.greeted_max is not None and len(self.plan.connections) > self.plan.greeted_max:
+            self.is_open = False
         self.write()
 
     def write(self) -> None:

@@ -10,6 +10,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.settings import SettingCodes
 
+from restate_node.roles.worker.invoker.slots import SLOTS_MAX
 from restate_node.runtime.real.services.http2 import Http2Connection
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
 from restate_node.runtime.real.services.transport import RealServiceTransport
@@ -111,6 +112,57 @@ async def test_line_is_bounded_and_cancelled_places_are_passed_on() -> None:
         exchange = await line[1]
         exchange.finish()
         assert await exchange.receive() == b"0"
+
+
+@limited
+async def test_a_cancelled_caller_leaves_the_line() -> None:
+    """Goal: it does not count towards the limit. Method: a line of one, cancelled three times."""
+    options = ServiceTransportOptions(connections_max=1, streams_max=1, waiting_exchanges_max=1)
+    async with http2_server(ServerPlan(Services().serve)) as uri, transport(options) as client:
+        await client.open(EndpointAddress(uri), STALLED)
+        for _ in range(3):
+            waiting = asyncio.ensure_future(client.open(EndpointAddress(uri), POST))
+            await asyncio.sleep(0)
+            assert waiting.cancel()
+            await asyncio.wait([waiting])
+
+
+def test_the_line_has_room_for_all_running_invocations() -> None:
+    """Goal: no attempt fails only because others wait for the same service."""
+    assert ServiceTransportOptions().waiting_exchanges_max > SLOTS_MAX
+
+
+@limited
+async def test_connections_are_opened_a_few_at_a_time() -> None:
+    """Goal: a burst does not flood a slow service with connections, and still gets all it needs.
+    Method: 700 exchanges at a service that never greets, and at one that does.
+    """
+    options = ServiceTransportOptions(connect_timeout_ms=200)
+    silent, healthy = ServerPlan(Services().serve, greeted_max=0), ServerPlan(Services().serve)
+    async with http2_server(silent) as uri, transport(options) as client:
+        opening = [client.open(EndpointAddress(uri), STALLED) for _ in range(700)]
+        errors = await asyncio.gather(*opening, return_exceptions=True)
+        assert {error.cause for error in errors} == {FailureCause.TIMEOUT}
+        assert len(silent.connections) <= 2
+    async with http2_server(healthy) as uri, transport() as client:
+        await asyncio.gather(*(client.open(EndpointAddress(uri), STALLED) for _ in range(700)))
+        assert len(healthy.connections) >= 7
+
+
+@limited
+async def test_callers_keep_waiting_for_a_service_that_is_only_slow() -> None:
+    """Goal: a connect timeout fails no caller while other exchanges end. Method: the service greets
+    only one connection, with one place; a second caller opens another, and the first one ends.
+    """
+    plan = ServerPlan(Services().serve, streams_max=1, greeted_max=1)
+    options = ServiceTransportOptions(connect_timeout_ms=300)
+    async with http2_server(plan) as uri, transport(options) as client:
+        address = EndpointAddress(uri)
+        first = await client.open(address, STALLED)
+        second = asyncio.ensure_future(fetch(client, address, POST, b"abc", body_bytes_max=9))
+        await asyncio.sleep(0)
+        first.abort()
+        assert (await second).body == b"3"
 
 
 @limited

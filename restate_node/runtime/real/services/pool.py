@@ -9,9 +9,13 @@ A caller that needs a connection opens it in its own task: nothing runs in the b
 holds a future for each waiting caller. A woken caller looks for room again; if it was cancelled, it
 wakes the next one instead.
 
+Only a few connections are opened at a time. A saturated service accepts them slowly, so it gets
+more exchanges only slowly, and the others wait here.
+
 Invariants
     1. At most `connections_max` connections, `waiting_exchanges_max` in line; one more is refused.
-    2. If a connection cannot be opened, each caller that waited for it gets one error.
+    2. If a connection cannot be opened, each caller that waited for it gets one error. They keep
+       waiting if the service is only slow: it has ended other exchanges meanwhile.
     3. A place is never lost: cancelled, failed, or served, the next in line is woken.
 
 Driven by `transport`.
@@ -21,7 +25,8 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections import deque
+from collections import OrderedDict
+from typing import Final
 
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.services.connecting import connect
@@ -38,6 +43,9 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.types import metrics
+
+PLACES_OPENING_MAX: Final = 256
+"""The places for exchanges on all connections that are being opened."""
 
 
 class ServicePool:
@@ -57,10 +65,11 @@ class ServicePool:
         self._security = security
         self._connections: list[ServiceConnection] = []
         self._opening_count = 0
-        self._line: deque[asyncio.Future[None]] = deque()
+        self._line = OrderedDict[asyncio.Future[None], None]()
         http1 = peer.address.http_version is HttpVersion.HTTP_1_1
         self._capacity = 1 if http1 else options.streams_max
         """The expected number of exchanges on the next connection. The last one had this many."""
+        self._room_changes = 0
         self._closed = False
         self._counts = (meters or Meters()).counts
         for metric in (metrics.CONNECTIONS_CLOSED, metrics.CONNECTIONS_FAILED):
@@ -78,6 +87,7 @@ class ServicePool:
 
     async def stream(self, head: RequestHead) -> ServiceStream:
         """Open an exchange where there is room. Cancellation-safe. Raises ServiceUnreachable."""
+        has_waited = False
         while True:
             if self._closed:
                 raise self.peer.unreachable(FailureCause.CLOSED, "this node is stopping")
@@ -85,13 +95,14 @@ class ServicePool:
                 if connection.room > 0:
                     # The next in line may find room here too: one wake-up each is enough.
                     stream = connection.open_stream(head)
-                    if self._line and connection.room > 0:
+                    if self._line and (connection.room > 0 or self._another_is_needed()):
                         self._wake_next()
                     return stream
             if self._another_is_needed():
                 await self._open_connection()
             else:
-                await self._wait_in_line()
+                await self._wait_in_line(first=has_waited)
+            has_waited = True
 
     def close(self, reason: str) -> None:
         """Abort all exchanges, and reject new ones."""
@@ -104,6 +115,7 @@ class ServicePool:
     # ------------------------------------------------------------ PoolSide
 
     def room_changed(self) -> None:
+        self._room_changes += 1
         if self._line:
             self._wake_next()
 
@@ -120,15 +132,19 @@ class ServicePool:
         # A caller that opens a connection takes a place on it, too.
         looking = len(self._line) + self._opening_count
         enough = self._opening_count * self._capacity
-        return count < self._options.connections_max and looking >= enough
+        has_room = count < self._options.connections_max and enough < PLACES_OPENING_MAX
+        return has_room and looking >= enough
 
     async def _open_connection(self) -> None:
         self._opening_count += 1
+        room_changes = self._room_changes
         try:
             connection = await connect(self.peer, self._options, self, self._security)
         except ServiceUnreachable as error:
             self._opening_count -= 1
             self._counts[metrics.CONNECTIONS_FAILED] += 1
+            if error.cause is FailureCause.TIMEOUT and self._room_changes > room_changes:
+                return
             self._fail_line(error)
             raise
         except BaseException:
@@ -149,20 +165,22 @@ class ServicePool:
         """Fail all callers in line, unless another connection is being opened for them."""
         if self._opening_count:
             return
-        line, self._line = self._line, deque()
-        for place in line:
+        for place in self._line:
             if not place.done():
                 place.set_exception(self.peer.unreachable(error.cause, error.detail))
+        self._line.clear()
 
-    async def _wait_in_line(self) -> None:
+    async def _wait_in_line(self, *, first: bool) -> None:
         if len(self._line) >= self._options.waiting_exchanges_max:
             detail = f"{len(self._line)} exchanges wait for a connection; retry later"
             raise self.peer.unreachable(FailureCause.OVERLOADED, detail)
         place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._line.append(place)
+        self._line[place] = None
+        self._line.move_to_end(place, last=not first)
         try:
             await place
         except asyncio.CancelledError:
+            self._line.pop(place, None)
             if place.done() and not place.cancelled():
                 # This caller was woken and cancelled in one turn: wake the next instead.
                 self._wake_next()
@@ -170,7 +188,7 @@ class ServicePool:
 
     def _wake_next(self) -> None:
         while self._line:
-            place = self._line.popleft()
+            place, _ = self._line.popitem(last=False)
             if not place.done():
                 place.set_result(None)
                 return

@@ -43,8 +43,9 @@ class ServiceTransportOptions:
     """A connection without exchanges is closed after this."""
     connections_max: int = 512
     """Per address."""
-    waiting_exchanges_max: int = 10_000
-    """Per address: those that wait for a place on a connection."""
+    waiting_exchanges_max: int = 32_000
+    """Per address: those that wait for a place on a connection. It exceeds the number of
+    invocations that a node runs at a time, so no attempt fails because others wait."""
     streams_max: int = 128
     """Exchanges at a time on one HTTP/2 connection, unless the peer wants fewer."""
     exchanges_per_connection_max: int = 900
