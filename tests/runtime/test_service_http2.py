@@ -166,6 +166,31 @@ async def test_callers_keep_waiting_for_a_service_that_is_only_slow() -> None:
 
 
 @limited
+async def test_a_service_that_never_takes_a_stream_is_unreachable() -> None:
+    """Goal: a greeting alone does not count as a slow service. Method: a limit of 0 streams."""
+    plan = ServerPlan(Services().serve, streams_max=0)
+    options = ServiceTransportOptions(connect_timeout_ms=100)
+    async with http2_server(plan) as uri, transport(options) as client:
+        with pytest.raises(ServiceUnreachable, match="no answer within"):
+            await client.open(EndpointAddress(uri), POST)
+
+
+@limited
+async def test_a_burst_gets_its_places_in_few_turns() -> None:
+    """Goal: a busy loop, whose turns are long, does not delay it. Method: count for 1,000 callers
+    the turns in which some get a place.
+    """
+    async with http2_server(ServerPlan(Services().serve)) as uri, transport() as client:
+        opening = (client.open(EndpointAddress(uri), STALLED) for _ in range(1000))
+        waiting, turns = [asyncio.ensure_future(one) for one in opening], 0
+        while waiting:
+            await asyncio.sleep(0)
+            left = [one for one in waiting if not one.done()]
+            waiting, turns = left, turns + (len(left) < len(waiting))
+        assert turns < 100
+
+
+@limited
 async def test_goaway_lets_streams_finish() -> None:
     """Goal: a leaving server finishes what it has, new exchanges go to a new connection. Method:
     GOAWAY after the second stream, both of which answer later.

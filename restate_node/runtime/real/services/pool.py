@@ -15,7 +15,7 @@ more exchanges only slowly, and the others wait here.
 Invariants
     1. At most `connections_max` connections, `waiting_exchanges_max` in line; one more is refused.
     2. If a connection cannot be opened, each caller that waited for it gets one error. They keep
-       waiting if the service is only slow: it has ended other exchanges meanwhile.
+       waiting if the service is only slow: its other connections have had room meanwhile.
     3. A place is never lost: cancelled, failed, or served, the next in line is woken.
 
 Driven by `transport`.
@@ -46,6 +46,8 @@ from restate_node.types import metrics
 
 PLACES_OPENING_MAX: Final = 256
 """The places for exchanges on all connections that are being opened."""
+WOKEN_AT_ONCE_MAX: Final = 32
+"""A new connection gets this many waiting callers in each turn of the loop."""
 
 
 class ServicePool:
@@ -69,7 +71,7 @@ class ServicePool:
         http1 = peer.address.http_version is HttpVersion.HTTP_1_1
         self._capacity = 1 if http1 else options.streams_max
         """The expected number of exchanges on the next connection. The last one had this many."""
-        self._room_changes = 0
+        self._exchange_count = 0
         self._closed = False
         self._counts = (meters or Meters()).counts
         for metric in (metrics.CONNECTIONS_CLOSED, metrics.CONNECTIONS_FAILED):
@@ -95,6 +97,7 @@ class ServicePool:
                 if connection.room > 0:
                     # The next in line may find room here too: one wake-up each is enough.
                     stream = connection.open_stream(head)
+                    self._exchange_count += 1
                     if self._line and (connection.room > 0 or self._another_is_needed()):
                         self._wake_next()
                     return stream
@@ -115,7 +118,6 @@ class ServicePool:
     # ------------------------------------------------------------ PoolSide
 
     def room_changed(self) -> None:
-        self._room_changes += 1
         if self._line:
             self._wake_next()
 
@@ -137,13 +139,15 @@ class ServicePool:
 
     async def _open_connection(self) -> None:
         self._opening_count += 1
-        room_changes = self._room_changes
+        exchange_count = self._exchange_count
         try:
             connection = await connect(self.peer, self._options, self, self._security)
         except ServiceUnreachable as error:
             self._opening_count -= 1
             self._counts[metrics.CONNECTIONS_FAILED] += 1
-            if error.cause is FailureCause.TIMEOUT and self._room_changes > room_changes:
+            has_room = any(connection.room > 0 for connection in self._connections)
+            is_serving = has_room or self._exchange_count > exchange_count
+            if is_serving and error.cause is FailureCause.TIMEOUT:
                 return
             self._fail_line(error)
             raise
@@ -159,7 +163,8 @@ class ServicePool:
         self._connections.append(connection)
         self._counts[metrics.CONNECTIONS_OPENED] += 1
         # If it holds fewer streams than expected, waiters need more connections.
-        self._wake_next()
+        for _ in range(min(self._capacity, WOKEN_AT_ONCE_MAX)):
+            self._wake_next()
 
     def _fail_line(self, error: ServiceUnreachable) -> None:
         """Fail all callers in line, unless another connection is being opened for them."""
