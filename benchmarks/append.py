@@ -12,24 +12,24 @@ from pathlib import Path
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from benchmarks import report
-from benchmarks.arguments import Arguments, parse
-from benchmarks.bare import bare_world
-from benchmarks.cases import SWEEP, Case, Kind, sweep_case
-from benchmarks.cluster import BENCHMARK_LOG, ClusterWorld, cluster_world
-from benchmarks.failover import FailOver
-from benchmarks.idle import measure_idle
-from benchmarks.measurement import Figures
-from benchmarks.plot import Point, draw
-from benchmarks.remote import remote_world
-from benchmarks.runner import Effort, run_append_case
-from benchmarks.workplace import workplace
-from benchmarks.world import World, WorldFailed
+from benchmarks.appending import report
+from benchmarks.appending.arguments import Arguments, parse
+from benchmarks.appending.bare import bare_world
+from benchmarks.appending.cases import SWEEP, Case, Kind, sweep_case
+from benchmarks.appending.cluster import BENCHMARK_LOG, ClusterWorld, cluster_world
+from benchmarks.appending.plot import Point, draw
+from benchmarks.appending.remote import remote_world
+from benchmarks.appending.runner import Effort, run_append_case
+from benchmarks.appending.world import World, WorldFailed
+from benchmarks.calling.failover import FailOver
+from benchmarks.calling.idle import measure_idle
+from benchmarks.common.measurement import Figures
+from benchmarks.common.workplace import workplace
 from restate_node.node.process_setup import prepare_process
+from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.loop import run
-from restate_node.runtime.real.memory_limit import free_memory_bytes
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import LogId
+from restate_node.types.messages.fabric import RpcFailure
 
 IDLE_S_MIN = 5.0
 

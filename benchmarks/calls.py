@@ -18,15 +18,15 @@ from statistics import median
 
 from rich.table import Table
 
-from benchmarks import processes
-from benchmarks.call_load import CallRound, call_for, caller_of
-from benchmarks.host import host_facts
-from benchmarks.local_nodes import OUR_SERVER, local_nodes
-from benchmarks.plot import Point, draw
-from benchmarks.report import print_table
-from benchmarks.sleeping_service import sleeping_service
-from benchmarks.workplace import workplace
-from benchmarks.world import WorldFailed
+from benchmarks.appending.plot import Point, draw
+from benchmarks.appending.report import print_table
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.call_load import CallRound, call_for, caller_of
+from benchmarks.calling.local_nodes import OUR_SERVER, local_nodes
+from benchmarks.calling.sleeping_service import sleeping_service
+from benchmarks.common import processes
+from benchmarks.common.host import host_facts
+from benchmarks.common.workplace import workplace
 from restate_node.runtime.real.loop import run
 
 COLUMNS = {

@@ -19,14 +19,14 @@ from time import perf_counter
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.host import host_facts
-from benchmarks.local_nodes import LocalNodes, local_nodes, send_all
-from benchmarks.measurement import MEGABYTE
-from benchmarks.processes import processor_seconds, resident_bytes
-from benchmarks.report import print_table
-from benchmarks.sleeping_service import SERVICE
-from benchmarks.workplace import workplace
-from benchmarks.world import WorldFailed
+from benchmarks.appending.report import print_table
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.local_nodes import LocalNodes, local_nodes, send_all
+from benchmarks.calling.sleeping_service import SERVICE
+from benchmarks.common.host import host_facts
+from benchmarks.common.measurement import MEGABYTE
+from benchmarks.common.processes import processor_seconds, resident_bytes
+from benchmarks.common.workplace import workplace
 from restate_node.runtime.real.loop import run
 
 CASES = ("suspended", "restart")

@@ -24,7 +24,9 @@ from typing import Final
 
 from rich.table import Table
 
-from benchmarks.grown_stores import (
+from benchmarks.appending.report import print_table
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.grown_stores import (
     QUEUES,
     History,
     add_history,
@@ -32,14 +34,12 @@ from benchmarks.grown_stores import (
     head_ms,
     state_row,
 )
-from benchmarks.host import host_facts
-from benchmarks.http_caller import Caller
-from benchmarks.local_nodes import PARTITIONS, LocalNodes, local_nodes
-from benchmarks.processes import processor_seconds
-from benchmarks.report import print_table
-from benchmarks.sleeping_service import OBJECT
-from benchmarks.workplace import workplace
-from benchmarks.world import WorldFailed
+from benchmarks.calling.http_caller import Caller
+from benchmarks.calling.local_nodes import PARTITIONS, LocalNodes, local_nodes
+from benchmarks.calling.sleeping_service import OBJECT
+from benchmarks.common.host import host_facts
+from benchmarks.common.processes import processor_seconds
+from benchmarks.common.workplace import workplace
 from restate_node.runtime.real.loop import run
 
 CALL: Final = "processor time of a call"

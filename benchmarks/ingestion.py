@@ -26,20 +26,20 @@ from h2.connection import H2Connection
 from h2.events import DataReceived
 from rich.table import Table
 
-from benchmarks.cluster_files import HOST, Place
-from benchmarks.host import host_facts
-from benchmarks.local_nodes import PARTITIONS, local_nodes
-from benchmarks.measurement import MEGABYTE
-from benchmarks.processes import processor_seconds, resident_bytes
-from benchmarks.report import print_table
-from benchmarks.sleeping_service import SERVICE
-from benchmarks.workplace import workplace
-from benchmarks.world import WorldFailed
+from benchmarks.appending.cluster_files import HOST, Place
+from benchmarks.appending.report import print_table
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.local_nodes import PARTITIONS, local_nodes
+from benchmarks.calling.sleeping_service import SERVICE
+from benchmarks.common.host import host_facts
+from benchmarks.common.measurement import MEGABYTE
+from benchmarks.common.processes import processor_seconds, resident_bytes
+from benchmarks.common.workplace import workplace
 from restate_node.ingest.producer import Producer, open_channel
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
-from restate_node.types.ingestion import FIRST_WINDOW_BYTES
+from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.types.metrics import ATTEMPTS
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb

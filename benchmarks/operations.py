@@ -13,19 +13,19 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.cluster import cluster_world
-from benchmarks.host import host_facts
-from benchmarks.operations_arguments import Arguments, parse
-from benchmarks.operations_figures import Figures
-from benchmarks.replication_case import measure_replication
-from benchmarks.report import print_table
-from benchmarks.snapshot_case import TransferPlan, measure_transfers
-from benchmarks.trim_case import measure_trim
-from benchmarks.workplace import workplace
-from benchmarks.world import WorldFailed
-from restate_node.roles.worker.snapshots import SNAPSHOT_FAILURES
+from benchmarks.appending.cluster import cluster_world
+from benchmarks.appending.report import print_table
+from benchmarks.appending.world import WorldFailed
+from benchmarks.common.host import host_facts
+from benchmarks.common.workplace import workplace
+from benchmarks.operating.arguments import Arguments, parse
+from benchmarks.operating.figures import Figures
+from benchmarks.operating.replication_case import measure_replication
+from benchmarks.operating.snapshot_case import TransferPlan, measure_transfers
+from benchmarks.operating.trim_case import measure_trim
+from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
 from restate_node.runtime.real.loop import run
-from restate_node.types.fabric import RpcFailure
+from restate_node.types.messages.fabric import RpcFailure
 
 REPLICATION = 2
 

@@ -24,8 +24,8 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from benchmarks.world import WorldFailed
-from restate_node.types.options import SnapshotOptions
+from benchmarks.appending.world import WorldFailed
+from restate_node.types.options.snapshots import SnapshotOptions
 
 PREFIX = "plain-copy"
 PIECE_BYTES = 1 << 18

@@ -14,13 +14,13 @@ from http.client import HTTPConnection
 from pathlib import Path
 from time import perf_counter
 
-from benchmarks.http_caller import HOST
-from benchmarks.local_nodes import LocalNodes, local_nodes, send_all
-from benchmarks.measurement import MEGABYTE
-from benchmarks.processes import processor_seconds, resident_bytes
-from benchmarks.sleeping_service import SERVICE
-from benchmarks.workplace import workplace
-from benchmarks.world import WorldFailed
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.http_caller import HOST
+from benchmarks.calling.local_nodes import LocalNodes, local_nodes, send_all
+from benchmarks.calling.sleeping_service import SERVICE
+from benchmarks.common.measurement import MEGABYTE
+from benchmarks.common.processes import processor_seconds, resident_bytes
+from benchmarks.common.workplace import workplace
 from restate_node.runtime.real.loop import run
 
 SEND = f"/restate/scope/s/send/{SERVICE}/nap?limit-key={{key}}"

@@ -1,4 +1,4 @@
-"""Modules of release 0.1.0 that have moved: programs that import them by their former paths work.
+"""Modules that have moved since a release: programs that import them by their former paths work.
 
 `restate_node/__init__.py` puts the finder behind Python's own, which look first.
 """
@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -14,11 +14,31 @@ from typing import Any, Final, cast
 
 PACKAGE: Final = "restate_node."
 MOVED: Final = {
+    "ctl.address": "ctl.client.address",
+    "ctl.chain_rows": "ctl.output.chain_rows",
+    "ctl.columns": "ctl.output.columns",
     "ctl.commands.log_template": "ctl.commands.log_changes",
     "ctl.commands.partition_template": "ctl.commands.partitions",
+    "ctl.configuration_edit": "ctl.edits.configuration",
+    "ctl.configuration_rows": "ctl.output.configuration_rows",
+    "ctl.connection": "ctl.client.connection",
+    "ctl.epoch_edits": "ctl.edits.epochs",
     "ctl.generated_metadata": "ctl.commands.log_changes",
-    "ctl.progress_bar": "ctl.progress",
+    "ctl.header_secrets": "ctl.output.header_secrets",
+    "ctl.json_patch": "ctl.edits.json_patch",
+    "ctl.link": "ctl.client.link",
+    "ctl.loglet_rows": "ctl.output.loglet_rows",
+    "ctl.metadata_store": "ctl.edits.metadata_store",
+    "ctl.node_states": "ctl.edits.node_states",
+    "ctl.plan_rows": "ctl.output.plan_rows",
+    "ctl.progress": "ctl.output.progress",
+    "ctl.progress_bar": "ctl.output.progress",
+    "ctl.render": "ctl.output.render",
+    "ctl.shown_certificate": "ctl.client.shown_certificate",
     "ctl.snapshot_checks": "ctl.commands.snapshots",
+    "ctl.snapshot_rows": "ctl.output.snapshot_rows",
+    "ctl.sql_rows": "ctl.output.sql_rows",
+    "ctl.times": "ctl.output.times",
     "node.config_errors": "node.config.errors",
     "node.config_files": "node.config.files",
     "node.config_flags": "node.config.flags",
@@ -49,16 +69,86 @@ MOVED: Final = {
     "protocol.spread": "protocol.log.spread",
     "protocol.storage_start": "protocol.log.storage_start",
     "protocol.tail": "protocol.log.tail",
-    "roles.admin.epoch_reads": "roles.admin.epochs",
+    "roles.admin.cluster_ctrl": "roles.admin.grpc.cluster_ctrl",
+    "roles.admin.cluster_state": "roles.admin.controller.cluster_state",
+    "roles.admin.cluster_state_message": "roles.admin.grpc.cluster_state_message",
+    "roles.admin.configuration_change": "roles.admin.controller.configuration_change",
+    "roles.admin.configuration_message": "roles.admin.grpc.configuration_message",
+    "roles.admin.epoch_reads": "roles.admin.controller.epochs",
+    "roles.admin.epochs": "roles.admin.controller.epochs",
+    "roles.admin.instructions": "roles.admin.controller.instructions",
+    "roles.admin.invocation_reasons": "roles.admin.grpc.invocation_reasons",
+    "roles.admin.liveness": "roles.admin.controller.liveness",
+    "roles.admin.operator_service": "roles.admin.grpc.operator_service",
+    "roles.admin.plans": "roles.admin.controller.plans",
+    "roles.admin.repair_service": "roles.admin.grpc.repair_service",
+    "roles.admin.schedule_service": "roles.admin.grpc.schedule_service",
+    "roles.admin.snapshot_requests": "roles.admin.controller.snapshot_requests",
+    "roles.admin.storage_states": "roles.admin.controller.storage_states",
+    "roles.admin.why": "roles.admin.controller.why",
+    "roles.admin.worker_states": "roles.admin.controller.worker_states",
     "roles.metadata_server.post": "roles.metadata_server.raft_transport",
-    "roles.worker.absences": "roles.worker.unknown_invocations",
+    "roles.worker.absences": "roles.worker.leader.unknown_invocations",
+    "roles.worker.bootstrap": "roles.worker.replica.bootstrap",
+    "roles.worker.buffered_rows": "roles.worker.replica.buffered_rows",
+    "roles.worker.control_plane": "roles.worker.snapshots.control_plane",
+    "roles.worker.drain_pace": "roles.worker.leader.drain_pace",
+    "roles.worker.errors": "roles.worker.replica.errors",
+    "roles.worker.failure_columns": "roles.worker.queries.failure_columns",
+    "roles.worker.flow_rows": "roles.worker.queries.flow_rows",
+    "roles.worker.index_building": "roles.worker.replica.index_building",
+    "roles.worker.ingestion": "roles.worker.leader.ingestion",
+    "roles.worker.introspection": "roles.worker.queries.introspection",
+    "roles.worker.invocation_lists": "roles.worker.queries.invocation_lists",
+    "roles.worker.invocation_rows": "roles.worker.queries.invocation_rows",
+    "roles.worker.large_cells": "roles.worker.queries.large_cells",
+    "roles.worker.leader_work": "roles.worker.leader.work",
+    "roles.worker.log": "roles.worker.replica.log",
+    "roles.worker.log_trimmer": "roles.worker.leader.log_trimmer",
+    "roles.worker.observer": "roles.worker.leader.observer",
+    "roles.worker.outbox": "roles.worker.leader.outbox",
+    "roles.worker.partition_store": "roles.worker.replica.partition_store",
+    "roles.worker.processor": "roles.worker.replica.processor",
+    "roles.worker.replay": "roles.worker.replica.replay",
+    "roles.worker.rule_feed": "roles.worker.leader.rule_feed",
+    "roles.worker.schedules": "roles.worker.leader.schedules",
+    "roles.worker.snapshot_errors": "roles.worker.snapshots.errors",
+    "roles.worker.snapshot_repository": "roles.worker.snapshots.repository",
+    "roles.worker.snapshot_transfer": "roles.worker.snapshots.transfer",
+    "roles.worker.submissions": "roles.worker.leader.submissions",
+    "roles.worker.term": "roles.worker.leader.term",
+    "roles.worker.timers": "roles.worker.leader.timers",
+    "roles.worker.unknown_invocations": "roles.worker.leader.unknown_invocations",
+    "runtime.real.certificates": "runtime.real.sockets.certificates",
+    "runtime.real.control_groups": "runtime.real.host.control_groups",
     "runtime.real.control_plane_application": "runtime.real.control_plane.application",
     "runtime.real.control_plane_endpoints": "runtime.real.control_plane.endpoints",
     "runtime.real.control_plane_methods": "runtime.real.control_plane.handlers",
     "runtime.real.control_plane_metrics": "runtime.real.control_plane.metrics",
+    "runtime.real.core_limit": "runtime.real.host.core_limit",
+    "runtime.real.data_plane": "runtime.real.sockets.data_plane",
+    "runtime.real.empty_ranges": "runtime.real.rocksdb.empty_ranges",
+    "runtime.real.front": "runtime.real.sockets.front",
+    "runtime.real.front_address": "runtime.real.sockets.front_address",
+    "runtime.real.group_commit": "runtime.real.rocksdb.group_commit",
+    "runtime.real.hpack_blocks": "runtime.real.http.hpack_blocks",
+    "runtime.real.http1_connection": "runtime.real.http.http1_connection",
+    "runtime.real.http1_exchange": "runtime.real.http.http1_exchange",
+    "runtime.real.http1_requests": "runtime.real.http.http1_requests",
     "runtime.real.http2_client": "runtime.real.services.http2_client",
+    "runtime.real.http2_codes": "runtime.real.http.http2_codes",
+    "runtime.real.http_server": "runtime.real.http.server",
+    "runtime.real.keep_alive": "runtime.real.sockets.keep_alive",
+    "runtime.real.listener": "runtime.real.sockets.listener",
+    "runtime.real.memory": "runtime.real.host.memory",
+    "runtime.real.memory_limit": "runtime.real.host.memory_limit",
     "runtime.real.objects_file": "runtime.real.objects.file",
     "runtime.real.objects_s3": "runtime.real.objects.s3",
+    "runtime.real.open_files": "runtime.real.host.open_files",
+    "runtime.real.request_count": "runtime.real.http.request_count",
+    "runtime.real.rocksdb_family": "runtime.real.rocksdb.family",
+    "runtime.real.rocksdb_metrics": "runtime.real.rocksdb.metrics",
+    "runtime.real.rocksdb_options": "runtime.real.rocksdb.options",
     "runtime.real.s3_client": "runtime.real.objects.s3_client",
     "runtime.real.s3_errors": "runtime.real.objects.s3_errors",
     "runtime.real.service_connecting": "runtime.real.services.connecting",
@@ -71,7 +161,75 @@ MOVED: Final = {
     "runtime.real.service_pool": "runtime.real.services.pool",
     "runtime.real.service_stream": "runtime.real.services.stream",
     "runtime.real.service_transport": "runtime.real.services.transport",
+    "runtime.real.socket_channel": "runtime.real.sockets.socket_channel",
+    "runtime.real.synced_mark": "runtime.real.rocksdb.synced_mark",
+    "runtime.real.tls": "runtime.real.sockets.tls",
+    "runtime.real.unix_socket": "runtime.real.sockets.unix_socket",
+    "sim.ambush": "sim.faults.ambush",
+    "sim.bucket_watch": "sim.probes.bucket_watch",
+    "sim.budget": "sim.faults.budget",
+    "sim.history_cluster": "sim.history.cluster",
+    "sim.history_flow": "sim.history.flow",
+    "sim.history_ingestion": "sim.history.ingestion",
+    "sim.history_invocations": "sim.history.invocations",
+    "sim.history_schedules": "sim.history.schedules",
+    "sim.injection": "sim.faults.injection",
+    "sim.nemesis": "sim.faults.nemesis",
+    "sim.nemesis_processes": "sim.faults.processes",
+    "sim.nemesis_storage": "sim.faults.storage",
+    "sim.nemesis_strain": "sim.faults.strain",
+    "sim.probes_arrivals": "sim.probes.arrivals",
+    "sim.probes_flow": "sim.probes.flow",
+    "sim.probes_invocations": "sim.probes.invocations",
+    "sim.recorder": "sim.history.recorder",
+    "sim.service_trouble": "sim.faults.service_trouble",
+    "sim.state_hash": "sim.probes.state_hash",
+    "sim.timeline": "sim.history.timeline",
+    "types.attempts": "types.execution.attempts",
+    "types.fabric": "types.messages.fabric",
+    "types.failure_texts": "types.execution.failure_texts",
+    "types.forming_messages": "types.messages.forming",
+    "types.function_arns": "types.execution.function_arns",
+    "types.gossip": "types.messages.gossip",
+    "types.grpc_methods": "types.messages.grpc_methods",
+    "types.grpc_status": "types.messages.grpc_status",
+    "types.ingestion": "types.messages.ingestion",
+    "types.invocation_messages": "types.messages.invocations",
+    "types.invocations": "types.execution.invocations",
+    "types.journal": "types.execution.journal",
+    "types.journal_commands": "types.execution.journal_commands",
+    "types.large_values": "types.execution.large_values",
+    "types.log_messages": "types.messages.log",
+    "types.logs": "types.log.chains",
+    "types.metadata_messages": "types.messages.metadata",
+    "types.node_row_messages": "types.messages.node_rows",
+    "types.offsets": "types.log.offsets",
+    "types.option_choices": "types.options.choices",
+    "types.option_rules": "types.options.validation",
+    "types.process_messages": "types.messages.processes",
+    "types.processor_messages": "types.messages.processors",
+    "types.records": "types.log.records",
+    "types.replication": "types.log.replication",
+    "types.retry_options": "types.options.retry",
+    "types.rules": "types.execution.rules",
+    "types.schedule_documents": "types.execution.schedule_documents",
+    "types.schedules": "types.execution.schedules",
+    "types.schema": "types.execution.schema",
+    "types.scopes": "types.execution.scopes",
+    "types.settings": "types.options.settings",
+    "types.storage_marker": "types.log.storage_marker",
+    "types.storage_rules": "types.log.storage_rules",
+    "types.targets": "types.execution.targets",
+    "types.tls_options": "types.options.tls",
+    "types.trace_context": "types.execution.trace_context",
+    "types.tracing_options": "types.options.tracing",
 }
+
+
+def current_path(module: str) -> str:
+    """The name that a module has today. Loggers have the names of their modules."""
+    former = module.removeprefix(PACKAGE)
+    return PACKAGE + MOVED[former] if former != module and former in MOVED else module
 
 
 class FormerPaths:
@@ -82,12 +240,27 @@ class FormerPaths:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        is_moved = fullname.removeprefix(PACKAGE) in MOVED and fullname.startswith(PACKAGE)
-        return ModuleSpec(fullname, cast(Any, self)) if is_moved else None
+        return None if current_path(fullname) == fullname else ModuleSpec(fullname, cast(Any, self))
 
     def create_module(self, spec: ModuleSpec) -> None:
         """An ordinary module, which `exec_module` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
         name = module.__name__
-        sys.modules[name] = import_module(PACKAGE + MOVED[name.removeprefix(PACKAGE)])
+        sys.modules[name] = import_module(current_path(name))
+
+
+def former_names(package: str) -> Callable[[str], Any]:
+    """The `__getattr__` of a package that was a module: finds a name in the modules within it."""
+
+    def find(name: str) -> Any:
+        from pkgutil import iter_modules
+
+        modules = [found.name for found in iter_modules(sys.modules[package].__path__)]
+        if name not in modules and not name.startswith("_"):
+            for module in (import_module(f"{package}.{each}") for each in modules):
+                if hasattr(module, name):
+                    return getattr(module, name)
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+
+    return find

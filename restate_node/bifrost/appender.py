@@ -32,9 +32,9 @@ from restate_node.bifrost.errors import AppendFailed, LogUnavailable
 from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import LogId, SegmentIndex
-from restate_node.types.log_messages import AppendStatus
-from restate_node.types.offsets import LogletOffset, Lsn, to_lsn
-from restate_node.types.records import RECORD_BYTES_MAX, RecordBatch, join
+from restate_node.types.log.offsets import LogletOffset, Lsn, to_lsn
+from restate_node.types.log.records import RECORD_BYTES_MAX, RecordBatch, join
+from restate_node.types.messages.log import AppendStatus
 
 logger = structlog.get_logger(__name__)
 

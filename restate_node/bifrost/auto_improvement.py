@@ -25,7 +25,7 @@ from restate_node.protocol.log.reasons import log_alternatives, log_inputs
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.decision_events import DECISION_EVENTS_MAX, DecisionEvent
 from restate_node.types.ids import LogId, PlainNodeId, plain_text
-from restate_node.types.logs import Chain
+from restate_node.types.log.chains import Chain
 
 logger = structlog.get_logger(__name__)
 

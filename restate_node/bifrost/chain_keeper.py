@@ -20,7 +20,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError, PreconditionNotMet
 from restate_node.protocol.log.chain import Edit, EditedLogs, EditOutcome, apply_edits
 from restate_node.types.ids import INVALID_VERSION
-from restate_node.types.logs import Logs
+from restate_node.types.log.chains import Logs
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.wire.logs import decode_logs, encode_logs

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.fabric import Fabric
-from restate_node.types.gossip import NodeLiveness
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.gossip import NodeLiveness
 
 
 class Failover:

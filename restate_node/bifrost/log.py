@@ -57,7 +57,7 @@ from restate_node.types.ids import (
     SegmentIndex,
     loglet_id,
 )
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     CLOSED_FOR_READERS,
     Chain,
     InMemorySegment,
@@ -68,8 +68,8 @@ from restate_node.types.logs import (
     SealMarker,
     Segment,
 )
-from restate_node.types.offsets import INVALID_LSN, LogTail, Lsn, TailState, to_lsn, to_offset
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.log.offsets import INVALID_LSN, LogTail, Lsn, TailState, to_lsn, to_offset
+from restate_node.types.log.replication import ReplicationProperty
 
 logger = structlog.get_logger(__name__)
 

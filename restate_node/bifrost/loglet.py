@@ -15,9 +15,9 @@ import msgspec
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogletId
-from restate_node.types.log_messages import AppendStatus, Records
-from restate_node.types.offsets import LogletOffset, LogletTail
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.offsets import LogletOffset, LogletTail
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.log import AppendStatus, Records
 
 
 class AppendResult(msgspec.Struct, frozen=True):

@@ -13,15 +13,9 @@ from restate_node.bifrost.loglet import AppendResult, OnAppended
 from restate_node.protocol.log.loglet_runs import Span, answer
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogletId
-from restate_node.types.log_messages import (
-    AppendStatus,
-    LogletHeader,
-    Records,
-    Status,
-    StoredRun,
-)
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.log import AppendStatus, LogletHeader, Records, Status, StoredRun
 
 
 class MemoryLoglet:

@@ -37,8 +37,8 @@ from restate_node.protocol.log.read_cursor import (
 )
 from restate_node.runtime.watch import Watch, first_change
 from restate_node.types.ids import LogId, SegmentIndex
-from restate_node.types.logs import Chain, InMemorySegment, ReplicatedSegment, Segment
-from restate_node.types.offsets import Lsn, to_lsn
+from restate_node.types.log.chains import Chain, InMemorySegment, ReplicatedSegment, Segment
+from restate_node.types.log.offsets import Lsn, to_lsn
 
 logger = structlog.get_logger(__name__)
 

@@ -43,10 +43,10 @@ from restate_node.protocol.log.server_repair import (
 )
 from restate_node.runtime.tasks import task_group
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
-from restate_node.types.log_messages import TrimLoglet
-from restate_node.types.logs import Logs, ReplicatedSegment
+from restate_node.types.log.chains import Logs, ReplicatedSegment
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
+from restate_node.types.messages.log import TrimLoglet
 from restate_node.types.nodes import StorageState
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset
 
 logger = structlog.get_logger(__name__)
 

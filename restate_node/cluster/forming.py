@@ -36,8 +36,8 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.forming_messages import Introduction, Meet, Met, Standing
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.forming import Introduction, Meet, Met, Standing
 from restate_node.types.nodes import MetadataServerState, Role
 
 ROUND_S_MAX: Final = 5.0

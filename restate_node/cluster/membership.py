@@ -36,11 +36,11 @@ from restate_node.protocol.gossip.effects import Ask, Effect, LeadersChanged, Se
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
-from restate_node.types.fabric import Peer, RpcFailure, Swimlane
-from restate_node.types.gossip import AskGossip, Gossip, Leadership, NodeLiveness, Phase
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, PlainNodeId
+from restate_node.types.messages.fabric import Peer, RpcFailure, Swimlane
+from restate_node.types.messages.gossip import AskGossip, Gossip, Leadership, NodeLiveness, Phase
 from restate_node.types.nodes import NodesConfiguration
-from restate_node.types.options import GossipOptions
+from restate_node.types.options.gossip import GossipOptions
 
 logger = structlog.get_logger(__name__)
 

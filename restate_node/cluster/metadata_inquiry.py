@@ -22,9 +22,9 @@ from typing import Final, assert_never
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import AllRefused, MetadataUnavailable, NotProvisioned
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.metadata import (
     NOT_MEMBER_TEXT,
     NOT_PROVISIONED_TEXT,
     Executed,

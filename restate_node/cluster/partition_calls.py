@@ -30,9 +30,9 @@ from restate_node.protocol.sticky_keys import Distance
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
-from restate_node.types.fabric import RpcCode, RpcFailure
-from restate_node.types.gossip import Leadership
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, plain_text
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.gossip import Leadership
 from restate_node.types.partitions import Partition
 
 Reply = TypeVar("Reply", bound=msgspec.Struct)

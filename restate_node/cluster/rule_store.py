@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.runtime.watch import Watch
-from restate_node.types.rules import RuleBook
+from restate_node.types.execution.rules import RuleBook
 from restate_node.wire.metadata_keys import RULE_BOOK_KEY
 from restate_node.wire.storage_codec import decode_shape, encode_shape
 

@@ -25,14 +25,14 @@ import typer
 
 from restate_node.ctl.errors import CtlError, ReaderLeft, one_line
 from restate_node.ctl.groups import prefix_group
-from restate_node.ctl.render import Block, Report, render, render_json
+from restate_node.ctl.output.render import Block, Report, render, render_json
+from restate_node.ctl.output.times import TimeStyle
 from restate_node.ctl.settings import GivenOptions, Settings
-from restate_node.ctl.times import TimeStyle
 from restate_node.runtime.terminal import visible
 
 if TYPE_CHECKING:
-    from restate_node.ctl.columns import Columns
-    from restate_node.ctl.connection import Cluster
+    from restate_node.ctl.client.connection import Cluster
+    from restate_node.ctl.output.columns import Columns
 
 PLACE = "{columns}"
 """In a docstring: the names that the columns of a command have in its JSON."""
@@ -164,8 +164,8 @@ async def unless_interrupted(driven: Awaitable[Report]) -> Report:
 async def _drive(
     body: Callable[..., Awaitable[Report]], settings: Settings, values: Mapping[str, Any]
 ) -> Report:
-    from restate_node.ctl.connection import Cluster  # gRPC: not before it is needed
-    from restate_node.ctl.link import Timeouts
+    from restate_node.ctl.client.connection import Cluster  # gRPC: not before it is needed
+    from restate_node.ctl.client.link import Timeouts
 
     timeouts = Timeouts(settings.connect_timeout_ms, settings.request_timeout_ms)
     async with Cluster(

@@ -12,9 +12,9 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.address import DEFAULT_ADDRESS, Address, parse_address, parse_addresses
+from restate_node.ctl.client.address import DEFAULT_ADDRESS, Address, parse_address, parse_addresses
 from restate_node.ctl.errors import UsageError, parsing
-from restate_node.ctl.times import TimeFormat
+from restate_node.ctl.output.times import TimeFormat
 from restate_node.types.cluster_secret import ClusterSecret
 
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"

@@ -1,0 +1,1 @@
+"""Calls between nodes: handshake, links and lanes, and the router of requests."""

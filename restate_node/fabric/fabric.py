@@ -27,8 +27,8 @@ from restate_node.protocol.secret_proofs import Accepting
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.fabric import RpcCode, RpcFailure, Swimlane
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
 
 CALL_TIMEOUT_S: Final = 5.0

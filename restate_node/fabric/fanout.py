@@ -14,8 +14,8 @@ import msgspec
 
 from restate_node.fabric.fabric import Fabric, ReplyType
 from restate_node.runtime.waiters import Waiters
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
 
 Asked = TypeVar("Asked", bound=PlainNodeId | str)
 """A member by id, or any node by address."""

@@ -22,7 +22,15 @@ from restate_node.protocol.handshake import answer
 from restate_node.protocol.secret_proofs import Accepting
 from restate_node.runtime.ports import FrameConnection, FrameLimits
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.fabric import Hello, Peer, Proof, Refused, RpcCode, RpcFailure, Welcome
+from restate_node.types.messages.fabric import (
+    Hello,
+    Peer,
+    Proof,
+    Refused,
+    RpcCode,
+    RpcFailure,
+    Welcome,
+)
 from restate_node.types.metadata import MetadataVersions
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (

@@ -20,8 +20,8 @@ import msgspec
 
 from restate_node.fabric.outgoing import SWEEP_INTERVAL_S, OnReply
 from restate_node.fabric.router import Router
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 
 LOCAL_CALLS_MAX: Final = 65_536
 """The limit for calls without a reply. Above it, a call fails with OVERLOADED."""

@@ -20,8 +20,16 @@ from restate_node.protocol.secret_proofs import WRONG, Connecting
 from restate_node.runtime.ports import FrameConnection, FrameLimits, Transport, Unreachable
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.fabric import Peer, Proof, Refused, RpcCode, RpcFailure, Swimlane, Welcome
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.fabric import (
+    Peer,
+    Proof,
+    Refused,
+    RpcCode,
+    RpcFailure,
+    Swimlane,
+    Welcome,
+)
 from restate_node.types.metadata import MetadataVersions
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (

@@ -25,8 +25,8 @@ from restate_node.runtime.ports import Transport
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.fabric import RpcCode, RpcFailure, Swimlane
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
 
 WAITING_CALLS_MAX: Final = 4096

@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 
 logger = structlog.get_logger(__name__)
 

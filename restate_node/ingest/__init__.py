@@ -1,0 +1,1 @@
+"""`restate-ingest`: reads Kafka topics, and sends their records to a node."""

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from restate_node import __version__
 from restate_node.ingest.producer import CannotIngest, open_channel
 from restate_node.ingest.routes import Route
-from restate_node.types.scopes import parse_scope
+from restate_node.types.execution.scopes import parse_scope
 
 INGRESS_DEFAULT: Final = "http://localhost:8080"
 

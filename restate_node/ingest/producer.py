@@ -21,7 +21,7 @@ import grpc
 import structlog
 
 from restate_node.runtime.tasks import task_group
-from restate_node.types.ingestion import FIRST_WINDOW_BYTES
+from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
 

@@ -25,7 +25,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
     from restate_node.node.config.sources import read_text
-    from restate_node.runtime.real.front_address import free_port
+    from restate_node.runtime.real.sockets.front_address import free_port
     from restate_node.runtime.terminal import print_any_text, save_documents_as_utf8
 
     print_any_text()
@@ -57,7 +57,7 @@ def _run(loaded: LoadedConfig) -> int:
     logger = _begin_log(loaded)
     from restate_node.node.process import StartError, run_process
     from restate_node.runtime.real.loop import run
-    from restate_node.types.options import LogFormat
+    from restate_node.types.options.choices import LogFormat
 
     try:
         return run(run_process(loaded.options))

@@ -42,9 +42,10 @@ from restate_node.protocol.joining import (
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.ports import Clock
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.forming_messages import Standing
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.logs import ProviderConfiguration, ProviderKind
+from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
+from restate_node.types.messages.forming import Standing
+from restate_node.types.messages.metadata import Executed
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import (
     DoesNotExist,
@@ -53,9 +54,8 @@ from restate_node.types.metadata_kv import (
     RequestId,
     VersionedValue,
 )
-from restate_node.types.metadata_messages import Executed
 from restate_node.types.nodes import NodesConfiguration, Role
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.timestamps import hlc
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration

@@ -20,19 +20,19 @@ from restate_node.node.node import Node
 from restate_node.node.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.schedules import schedule_control
 from restate_node.node.statuses import statuses_of
-from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.grpc.invocation_reasons import explain_invocation
+from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
+from restate_node.roles.admin.grpc.repair_service import RepairService
+from restate_node.roles.admin.grpc.schedule_service import ScheduleService
 from restate_node.roles.admin.invocation_control import InvocationControl
-from restate_node.roles.admin.invocation_reasons import explain_invocation
-from restate_node.roles.admin.operator_service import OperatorHandlers, OperatorSources
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
 from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.roles.admin.repair_service import RepairService
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
 from restate_node.roles.admin.rest.cluster import About
 from restate_node.roles.admin.rest.web_pages import PageRule
-from restate_node.roles.admin.schedule_service import ScheduleService
 from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
@@ -44,7 +44,7 @@ from restate_node.roles.metadata_server.control_plane import (
     MetadataServerHandlers,
 )
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
-from restate_node.roles.worker.control_plane import SnapshotsSvc
+from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
 from restate_node.runtime.ports import Disk
 from restate_node.runtime.real.asgi import AsgiApplication
 from restate_node.runtime.real.control_plane.handlers import (
@@ -58,14 +58,14 @@ from restate_node.runtime.real.control_plane.handlers import (
 from restate_node.runtime.real.control_plane.metrics import metrics_page
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.real.rocksdb import RocksStore
-from restate_node.runtime.real.rocksdb_metrics import RocksMetrics
+from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
+from restate_node.runtime.real.rocksdb.store import RocksStore
 from restate_node.types.decision_events import DecisionEvent
-from restate_node.types.grpc_methods import StreamMethod
-from restate_node.types.grpc_status import GrpcError, StatusCode
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
+from restate_node.types.messages.grpc_methods import StreamMethod
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.nodes import Role
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 from restate_node.wire.pb.methods import (
     ClusterCtrlSvc,
     MetadataProxySvc,

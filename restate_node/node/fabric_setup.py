@@ -9,7 +9,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.ports import Transport
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster_secret import secret_of
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 
 def open_fabric(

@@ -9,16 +9,16 @@ from restate_node.node.edges import admin_api_with_page
 from restate_node.node.ingress.server import ingress_server
 from restate_node.node.node import Node
 from restate_node.roles.admin.rest.exchange import error_answer
-from restate_node.runtime.real.front_address import ListenAddress
-from restate_node.runtime.real.http_server import (
+from restate_node.runtime.real.host.open_files import open_files_max
+from restate_node.runtime.real.http.server import (
     HttpServer,
     HttpServerOptions,
     PortSharing,
     options_within,
 )
-from restate_node.runtime.real.open_files import open_files_max
 from restate_node.runtime.real.processes import RealProcesses
-from restate_node.runtime.real.tls import TlsPort
+from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import TlsPort
 
 ADMIN_PART: Final = 4
 """This port has few clients, so its part of the open files is that much smaller."""

@@ -25,7 +25,7 @@ from typing import Final
 from restate_node.node.config.loading import ConfigError, load_config
 from restate_node.runtime.terminal import print_any_text
 from restate_node.types.nodes import Role
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 CONFIG_DIRECTORY: Final = "config/three-nodes"
 BASE_DIRECTORY: Final = "cluster-data"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 
 def configure_log(options: NodeOptions) -> Sequence[str]:

@@ -25,7 +25,7 @@ from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.summary import WINDOW_S, Distribution, Summary
 from restate_node.types import metrics
-from restate_node.types.gossip import NodeLiveness
+from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.metric import QUANTILES, Metric, MetricKind
 
 _Rows: TypeAlias = dict[tuple[str | int, ...], float | Distribution | Summary]

@@ -41,11 +41,11 @@ from restate_node.protocol.cluster_format import FormatNow
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.protocol.memory_shares import MemoryShares
-from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
-from restate_node.roles.admin.cluster_state import ClusterStateCollector
-from restate_node.roles.admin.controller import Controller
-from restate_node.roles.admin.repair_service import RepairService
-from restate_node.roles.admin.snapshot_requests import SnapshotRequests
+from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
+from restate_node.roles.admin.controller.driver import Controller
+from restate_node.roles.admin.controller.snapshot_requests import SnapshotRequests
+from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.engine import QueryMemory
 from restate_node.roles.admin.sql.engines import cluster_engine
@@ -59,7 +59,7 @@ from restate_node.roles.worker.context import LeadershipListeners, Neighbours, W
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.manager import PartitionManager
-from restate_node.roles.worker.snapshot_repository import (
+from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
     RepositoryPlace,
     SnapshotRepository,
@@ -71,14 +71,14 @@ from restate_node.runtime.tasks import ShutdownCause, TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.fabric import Peer
+from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.metadata_messages import MetadataServerPhase
-from restate_node.types.node_row_messages import ReadNodeRows
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.metadata import MetadataServerPhase
+from restate_node.types.messages.node_rows import ReadNodeRows
+from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import NodesConfiguration, Role
-from restate_node.types.options import NodeOptions
-from restate_node.types.processor_messages import GetNodeState, NodeState
-from restate_node.types.schema import HandlerDefaults
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.snapshots import BucketDestination, parse_destination
 from restate_node.wire import journal_codec, service_control
 

@@ -24,18 +24,23 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.boot import default_configuration
 from restate_node.protocol.log.nodesets import NODESET_SIZE_MAX
-from restate_node.roles.admin.configuration_message import (
+from restate_node.roles.admin.grpc.configuration_message import (
     configuration_message,
     read_choice,
     read_replication,
 )
 from restate_node.runtime.ports import Clock, StoreError
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.grpc_status import GrpcError, StatusCode, as_status, invalid_argument
-from restate_node.types.logs import ProviderConfiguration, ProviderKind
+from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
+from restate_node.types.messages.grpc_status import (
+    GrpcError,
+    StatusCode,
+    as_status,
+    invalid_argument,
+)
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState, Role
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.wire.pb import common_pb2
 from restate_node.wire.pb import node_ctl_svc_pb2 as messages

@@ -17,7 +17,6 @@ from restate_node.node.config.values import render
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.roles.log_server.service import LogServer
 from restate_node.types.cluster_tables import BIFROST_READ_STREAMS, CONFIG, LOGLET_WORKERS
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import (
     GenerationalNodeId,
     loglet_log,
@@ -26,10 +25,11 @@ from restate_node.types.ids import (
     plain_text,
 )
 from restate_node.types.introspection import SqlTable
-from restate_node.types.logs import ReplicatedSegment
-from restate_node.types.node_row_messages import NodeRows, ReadNodeRows
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import walk, without_secrets
+from restate_node.types.log.chains import ReplicatedSegment
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import walk, without_secrets
 
 NO_END: Final = (1 << 64) - 1
 """The end of a reader that follows the log without end."""

@@ -7,13 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from restate_node.protocol.peer_names import are_allowed
-from restate_node.runtime.real.certificates import Certificates
-from restate_node.runtime.real.front_address import ListenAddress
-from restate_node.runtime.real.http_server import PLAINTEXT_ANSWER
-from restate_node.runtime.real.tls import TlsCalls, TlsPort
+from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
+from restate_node.runtime.real.sockets.certificates import Certificates
+from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import TlsCalls, TlsPort
 from restate_node.types.cluster_secret import secret_of
-from restate_node.types.option_choices import TlsMode
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.node import NodeOptions
 
 if TYPE_CHECKING:  # An ingress process does not load the libraries of the control plane.
     from restate_node.runtime.real.control_plane.application import IsAdmitted, RequestSender

@@ -50,30 +50,31 @@ from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, StoreError
 from restate_node.runtime.processes import Processes
-from restate_node.runtime.real.certificates import CertificateError
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
-from restate_node.runtime.real.core_limit import usable_cores
-from restate_node.runtime.real.data_plane import DataPlane
 from restate_node.runtime.real.disk import RealDisk
-from restate_node.runtime.real.front import Front, FrontOptions
-from restate_node.runtime.real.front_address import AddressUnusable, ListenAddress
-from restate_node.runtime.real.http_server import HttpServer
+from restate_node.runtime.real.host.core_limit import usable_cores
+from restate_node.runtime.real.host.memory_limit import free_memory_bytes
+from restate_node.runtime.real.host.open_files import open_files_max
+from restate_node.runtime.real.http.server import HttpServer
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.real.memory_limit import free_memory_bytes
 from restate_node.runtime.real.objects.store import open_objects
-from restate_node.runtime.real.open_files import open_files_max
 from restate_node.runtime.real.processes import RealProcesses
-from restate_node.runtime.real.rocksdb_options import StoreMemory
+from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.services.transport import open_services
-from restate_node.runtime.real.unix_socket import SOCKET_PATH_BYTES_MAX
+from restate_node.runtime.real.sockets.certificates import CertificateError
+from restate_node.runtime.real.sockets.data_plane import DataPlane
+from restate_node.runtime.real.sockets.front import Front, FrontOptions
+from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
 from restate_node.types.data_format import NewerFormat
+from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
 from restate_node.types.nodes import Role
-from restate_node.types.options import ListenMode, LogFormat, NodeOptions
-from restate_node.types.processor_messages import ProcessorStatus, ReplayStatus, RunMode
+from restate_node.types.options.choices import ListenMode, LogFormat
+from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger(__name__)
 

@@ -12,15 +12,15 @@ import structlog
 from restate_node.node.port_security import PortSecurity
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.runtime.meters import Meters, Readings
-from restate_node.runtime.real.data_plane import DataPlane, DataPlaneOptions
+from restate_node.runtime.real.host.memory import return_unused, reuse_large_blocks, share_heaps
+from restate_node.runtime.real.host.memory_limit import resident_bytes
+from restate_node.runtime.real.host.open_files import raise_open_files
 from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
-from restate_node.runtime.real.memory import return_unused, reuse_large_blocks, share_heaps
-from restate_node.runtime.real.memory_limit import resident_bytes
-from restate_node.runtime.real.open_files import raise_open_files
+from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.tracing import Tracer
 from restate_node.types import metrics
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger("restate_node.node.process")
 """Operators name this module in `log-filter` to see short stalls."""

@@ -10,7 +10,7 @@ from restate_node.protocol.schedules.timetable import InvalidSchedule
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.content import check_input
-from restate_node.types.schema import ResolvedHandler
+from restate_node.types.execution.schema import ResolvedHandler
 
 
 def schedule_control(node: Node, rng: random.Random) -> ScheduleControl:

@@ -26,7 +26,7 @@ from statistics import median_low
 from typing import Final
 
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.options import GossipOptions
+from restate_node.types.options.gossip import GossipOptions
 
 TICKS: Final = 50
 """The length of a measurement."""

@@ -26,7 +26,7 @@ These contain their format, so that a release that does not know it stops and ch
     record of a log     its first byte (`wire.wal.encode_record`)
     rows of a partition the store itself (`tables.read_format`)
     snapshot            the version in its manifest, taken from the store
-    log store           its marker (`types.storage_marker`)
+    log store           its marker (`types.log.storage_marker`)
     data directory      the marker, see `node.marker`
     cluster             the versions of its members, see `protocol.joining`
 

@@ -16,8 +16,8 @@ from enum import Enum
 from types import MappingProxyType
 
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.nodes import Node, NodesConfiguration, Role, WorkerState
-from restate_node.types.offsets import Lsn
 from restate_node.types.partitions import EpochMetadata, PartitionTable
 
 

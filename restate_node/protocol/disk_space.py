@@ -20,7 +20,7 @@ from typing import Final
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.logs import ReplicatedParams, ReplicatedSegment, Segment
+from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment, Segment
 from restate_node.types.nodes import NodesConfiguration
 
 RESERVE_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -38,7 +38,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from restate_node.types.forming_messages import Introduction, Standing
+from restate_node.types.messages.forming import Introduction, Standing
 
 ABSENT_AFTER_S: Final = 10.0
 """A node that is silent for so long counts as nonexistent. Longer than a start takes."""

@@ -15,14 +15,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from restate_node import __version__
-from restate_node.types.fabric import (
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import (
     PROTOCOL_VERSION,
     PROTOCOL_VERSION_MIN,
     Hello,
     Refused,
     Welcome,
 )
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 
 KnownGeneration = Callable[[PlainNodeId], int]
 """Returns the newest known generation of a node, or 0 if the node is unknown."""

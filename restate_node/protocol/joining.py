@@ -17,7 +17,7 @@ from restate_node.protocol.cluster_format import cluster_format
 from restate_node.types.cluster_configuration import ClusterConfiguration
 from restate_node.types.data_format import format_of, objection
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.logs import Logs
+from restate_node.types.log.chains import Logs
 from restate_node.types.nodes import (
     MetadataServerState,
     Node,

@@ -4,7 +4,7 @@ An authority often signs certificates for a whole company, so its signature does
 owner is a node. Patterns select the allowed names: `*.restate.example.com`, or
 `spiffe://example.com/restate/*`.
 
-Driven by `runtime/real/tls.py`.
+Driven by `runtime/real/sockets/tls.py`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node.types.settings import MEBIBYTE
+from restate_node.types.options.settings import MEBIBYTE
 
 AUTOMATIC_MAX: Final = 3
 """More would wait for the main process, even with HTTP/2 and TLS."""

@@ -28,9 +28,9 @@ import xxhash
 
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import Node
 from restate_node.types.partitions import EpochMetadata
-from restate_node.types.replication import LocationScope, ReplicationProperty
 
 ReplicaSet: TypeAlias = tuple[PlainNodeId, ...]
 

@@ -13,8 +13,16 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import force_setattr
 
-from restate_node.types.rules import RULES_MAX, WILDCARD, Count, Limits, Rate, Rule, RuleBook
-from restate_node.types.scopes import LEVELS_MAX, NAME_RULE, is_name
+from restate_node.types.execution.rules import (
+    RULES_MAX,
+    WILDCARD,
+    Count,
+    Limits,
+    Rate,
+    Rule,
+    RuleBook,
+)
+from restate_node.types.execution.scopes import LEVELS_MAX, NAME_RULE, is_name
 
 DESCRIPTION_CHARACTERS_MAX: Final = 4096
 

@@ -29,10 +29,10 @@ from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from restate_node.types.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
+from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
+from restate_node.types.execution.schema import Deployment, Schema, Service
+from restate_node.types.execution.targets import ServiceType
 from restate_node.types.ids import Version
-from restate_node.types.schema import Deployment, Schema, Service
-from restate_node.types.targets import ServiceType
 
 
 class RefusalKind(Enum):

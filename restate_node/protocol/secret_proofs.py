@@ -25,7 +25,7 @@ from random import Random
 from typing import Final
 
 from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.fabric import PROTOCOL_VERSION, Hello, Proof, Refused
+from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Proof, Refused
 
 NONCE_BYTES: Final = 32
 MISSING: Final = "this node requires the cluster-secret, and the other one did not prove it"

@@ -6,7 +6,7 @@
 Without conditions, snapshots are taken only on request of an operator. If there is no snapshot yet,
 the interval does not matter. A snapshot is never due if it would contain nothing new.
 
-Driven by `roles.worker.snapshots`, once a second on leaders that have caught up.
+Driven by `roles.worker.snapshots.taking`, once a second on leaders that have caught up.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node.types.offsets import INVALID_LSN, Lsn
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
 
 JITTER_RATIO_MAX: Final = 0.1
 """Partitions that were created together should not always be exported together."""

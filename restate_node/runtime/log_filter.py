@@ -16,6 +16,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from restate_node.former_paths import current_path
+
 DEFAULT: Final = "warn,restate=info"
 
 _LEVELS: Final[Mapping[str, int]] = {
@@ -90,4 +92,4 @@ def _is_name(name: str) -> bool:
 def _module(name: str) -> str:
     """Map a name to our logger's. A module inside a part of Restate selects the whole part."""
     name = name.replace("::", ".")
-    return _PARTS.get(name.partition(".")[0], name)
+    return _PARTS.get(name.partition(".")[0]) or current_path(name)

@@ -20,8 +20,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequ
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
-from restate_node.types.fabric import Swimlane
-from restate_node.types.records import RECORD_BYTES_MAX
+from restate_node.types.log.records import RECORD_BYTES_MAX
+from restate_node.types.messages.fabric import Swimlane
 
 
 class Clock(Protocol):

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple, Protocol, TypeAlias
 
-from restate_node.types.invocations import RawInvocationId
-from restate_node.types.targets import Target
-from restate_node.types.trace_context import SpanContext, hex_id
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.targets import Target
+from restate_node.types.execution.trace_context import SpanContext, hex_id
 
 Attributes: TypeAlias = Mapping[str, str | int]
 

@@ -20,10 +20,10 @@ from multiprocessing import get_context
 from typing import Final
 
 from restate_node.runtime.terminal import print_any_text
-from restate_node.sim.budget import QUIET, Budget
+from restate_node.sim.faults.budget import QUIET, Budget
+from restate_node.sim.history.timeline import LEGEND
 from restate_node.sim.mutant import known_mutants
 from restate_node.sim.run import Report, RunOptions, run_seed
-from restate_node.sim.timeline import LEGEND
 
 PROCESSES_DEFAULT: Final = 2
 SEEDS_MAX: Final = 1_000_000

@@ -18,15 +18,20 @@ from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, Simulation
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.streams import Streams
 from restate_node.runtime.simulated.substitution import Substitution, substituted
-from restate_node.sim.ambush import Ambush
-from restate_node.sim.budget import Budget
 from restate_node.sim.checkers.applied_reaches_tail import CAUGHT_UP_SECONDS_MAX
 from restate_node.sim.checkers.catalog import CHECKERS, CONTROL_CHECKERS, TRUTH_CHECKERS
 from restate_node.sim.checkers.checker import violations
 from restate_node.sim.checkers.invocations_end import SECONDS_MAX as END_SECONDS_MAX
+from restate_node.sim.faults.ambush import Ambush
+from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.injection import carry_out
+from restate_node.sim.faults.nemesis import Fault, plan_all
+from restate_node.sim.faults.service_trouble import ServicePark
+from restate_node.sim.faults.strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
 from restate_node.sim.formation import choose as choose_formation
 from restate_node.sim.formation_run import form_cluster
-from restate_node.sim.history import (
+from restate_node.sim.history.cluster import QuietBegan, QuietEnded, StrainBegan, StrainEnded
+from restate_node.sim.history.events import (
     Acknowledged,
     CommandApplied,
     DurabilityRule,
@@ -34,21 +39,18 @@ from restate_node.sim.history import (
     Observed,
     RegisterUsed,
 )
-from restate_node.sim.history_cluster import QuietBegan, QuietEnded, StrainBegan, StrainEnded
-from restate_node.sim.history_invocations import InvocationAnswered
-from restate_node.sim.injection import carry_out
+from restate_node.sim.history.invocations import InvocationAnswered
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.load import choose_load, with_few_slots, with_limits
 from restate_node.sim.mutant import known_mutants
-from restate_node.sim.nemesis import Fault, plan_all
-from restate_node.sim.nemesis_strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
 from restate_node.sim.operating.console import Console
 from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
-from restate_node.sim.probes import Probes, RecordProbe, dump_state
-from restate_node.sim.probes_arrivals import arrival_probe
-from restate_node.sim.probes_flow import FlowProbe
-from restate_node.sim.probes_invocations import JournalProbe
-from restate_node.sim.recorder import Recorder
+from restate_node.sim.probes.arrivals import arrival_probe
+from restate_node.sim.probes.cluster import Probes, RecordProbe, dump_state
+from restate_node.sim.probes.flow import FlowProbe
+from restate_node.sim.probes.invocations import JournalProbe
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
     MANY_PARTITIONS_PROBABILITY,
@@ -57,9 +59,7 @@ from restate_node.sim.scenario import (
     Scenario,
     choose,
 )
-from restate_node.sim.service_trouble import ServicePark
 from restate_node.sim.settling import Settling
-from restate_node.sim.timeline import Sink, Timeline
 from restate_node.sim.workloads import ingestion, invocations, schedules
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
@@ -67,8 +67,8 @@ from restate_node.sim.workloads.log_reads import read_all
 from restate_node.sim.workloads.registration import ADDRESSES
 from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX, IngressLife, NodeLife, World, WorldOptions
-from restate_node.types.options import DurabilityMode
-from restate_node.types.processor_messages import ReplayStatus, RunMode
+from restate_node.types.messages.processors import ReplayStatus, RunMode
+from restate_node.types.options.choices import DurabilityMode
 
 BOOT_SECONDS_MAX: Final = 30.0
 LOOK_SECONDS: Final = 0.25

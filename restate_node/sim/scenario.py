@@ -16,10 +16,12 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from restate_node.roles.worker import buffered_rows, log_trimmer, replay, snapshots
+from restate_node.roles.worker.leader import log_trimmer
+from restate_node.roles.worker.replica import buffered_rows, replay
+from restate_node.roles.worker.snapshots import taking as snapshots
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.sim.load import Load
-from restate_node.types.options import DurabilityMode
+from restate_node.types.options.choices import DurabilityMode
 
 DESTINATION: Final = "s3://simulated/backup"
 """The bucket is the simulated one whatever it is called; the prefix counts."""

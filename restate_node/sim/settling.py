@@ -14,14 +14,14 @@ from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
 from restate_node.protocol.partition.schedule_table import schedules_from
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX, rows_of
-from restate_node.roles.worker.partition_store import PartitionStore
-from restate_node.sim.history_invocations import InvocationsSettled
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.sim.history.invocations import InvocationsSettled
 from restate_node.sim.workloads.book import Book, Wish
 from restate_node.sim.workloads.meddling import Meddler
 from restate_node.sim.world import World
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import RawInvocationId, id_text
-from restate_node.types.processor_messages import RunMode
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.processors import RunMode
 
 LOOK_SECONDS: Final = 0.25
 ORDER_SECONDS_MAX: Final = 2.0

@@ -39,14 +39,15 @@ from restate_node.runtime.simulated.network import SimNetwork, authority
 from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
 from restate_node.runtime.simulated.processes import SimProcesses
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.sim.bucket_watch import BucketWatch
 from restate_node.sim.formation import SHARED_NAME, Formation, name_service, plain
-from restate_node.sim.history import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
-from restate_node.sim.recorder import Recorder
+from restate_node.sim.history.events import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.probes.bucket_watch import BucketWatch
 from restate_node.sim.scenario import DESTINATION, PLAIN, Scenario
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
-from restate_node.types.options import NodeOptions, WorkerOptions
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.worker import WorkerOptions
 
 RESTART_SECONDS: Final = 0.5
 CHILD_START_SECONDS: Final = 0.2

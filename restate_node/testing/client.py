@@ -40,17 +40,7 @@ from restate_node.testing.errors import (
 from restate_node.testing.machines import Machine, Machines
 from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
-from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SqlTable
-from restate_node.types.invocation_messages import (
-    Attached,
-    AttachStatus,
-    Control,
-    ControlStatus,
-    ReadRows,
-    Rows,
-)
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
     Failure,
     Header,
@@ -62,13 +52,23 @@ from restate_node.types.invocations import (
     parse_id_text,
     partition_key_of_id,
 )
-from restate_node.types.invocations import Invocation as Submission
-from restate_node.types.journal import Entry, SignalIndex
+from restate_node.types.execution.invocations import Invocation as Submission
+from restate_node.types.execution.journal import Entry, SignalIndex
+from restate_node.types.execution.rules import Period
+from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
+from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import SqlTable
+from restate_node.types.messages.invocations import (
+    Attached,
+    AttachStatus,
+    Control,
+    ControlStatus,
+    ReadRows,
+    Rows,
+)
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.rules import Period
-from restate_node.types.schema import HandlerDefaults, ResolvedHandler
-from restate_node.types.scopes import BadScope, parse_limit_key, parse_scope
-from restate_node.types.targets import TargetKind
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
 

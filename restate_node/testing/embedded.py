@@ -32,7 +32,7 @@ from restate_node.testing.client import Client, InvocationStatus
 from restate_node.testing.errors import NotPossible, NotRegistered, StartFailed, Stuck
 from restate_node.testing.machines import Machines
 from restate_node.testing.virtual_time import VirtualTime
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.partition_keys import partition_key_of_key
 
 NODES_POSSIBLE: Final = (1, 3, 5)

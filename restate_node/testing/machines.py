@@ -30,14 +30,10 @@ from restate_node.runtime.simulated.streams import Streams
 from restate_node.testing.errors import NotPossible, StartFailed
 from restate_node.testing.redundancy import survives_any_kill
 from restate_node.types.ids import GenerationalNodeId, PartitionId
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
 from restate_node.types.nodes import Role
-from restate_node.types.options import NodeOptions
-from restate_node.types.processor_messages import (
-    ProcessorStatus,
-    ReplayStatus,
-    RunMode,
-)
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.options.node import NodeOptions
 
 PORT: Final = 5122
 NAMES: Final = ("n1", "n2", "n3", "n4", "n5")

@@ -16,7 +16,7 @@ from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.embedded import Cluster, ClusterOptions
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.starting import TEST, started
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 Body = Callable[[], Coroutine[Any, Any, Any]]
 OnLoop = Callable[[Coroutine[Any, Any, Any]], Any]

@@ -14,14 +14,14 @@ from restate_node.node.http_ports import admin_server, main_ingress_server
 from restate_node.node.node import Node
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.clock import RealClock
-from restate_node.runtime.real.front_address import ListenAddress
 from restate_node.runtime.real.services.transport import open_services
+from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import TaskKind
 from restate_node.testing.embedded import Edges
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 LOOPBACK: Final = "127.0.0.1"
 

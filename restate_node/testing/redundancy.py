@@ -17,9 +17,9 @@ from collections import Counter
 from collections.abc import Sequence
 
 from restate_node.node.node import Node
-from restate_node.types.metadata_messages import MetadataServerPhase
+from restate_node.types.messages.metadata import MetadataServerPhase
+from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.nodes import MetadataServerState, StorageState, WorkerState
-from restate_node.types.processor_messages import ReplayStatus
 
 REPLICAS_MIN = 2
 

@@ -21,8 +21,8 @@ from functools import wraps
 from typing import Any, Final
 
 from restate_node.runtime.simulated.substitution import Substitution
-from restate_node.types.attempts import ServiceFrame
-from restate_node.types.journal import MessageType
+from restate_node.types.execution.attempts import ServiceFrame
+from restate_node.types.execution.journal import MessageType
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_frames import FrameDecoder, encode_frame
 from restate_node.wire.service_values import parse

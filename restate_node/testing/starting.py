@@ -30,7 +30,7 @@ from restate_node.testing.machines import (
 )
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.testing.waits import Waits
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 T = TypeVar("T")
 

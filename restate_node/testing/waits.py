@@ -20,7 +20,7 @@ from functools import wraps
 from typing import Any, TypeAlias
 
 from restate_node.roles.worker.invoker.run import InvocationRun
-from restate_node.roles.worker.timers import Timers
+from restate_node.roles.worker.leader.timers import Timers
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
 from restate_node.runtime.simulated.substitution import Substitution
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from restate_node.types.logs import Logs, ProviderConfiguration, ProviderKind
+from restate_node.types.log.chains import Logs, ProviderConfiguration, ProviderKind
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.replication import ReplicationProperty
 
 
 @dataclass(frozen=True, slots=True)

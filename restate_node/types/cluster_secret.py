@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from restate_node.types.options import NodeOptions
+    from restate_node.types.options.node import NodeOptions
 
 CLOCKS_DIFFER_S_MAX: Final = 300
 CALLS: Final = "RestateSecret"

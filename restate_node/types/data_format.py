@@ -21,14 +21,13 @@ class Format(IntEnum):
     """Release 0.1.0, and data without a format."""
     SECOND = 2
     """State patches wait in inboxes (`wal.PatchStateInTurn`). Frames and records may be larger than
-    32 MiB, up to `types.records.RECORD_BYTES_MAX`. `AttachInvocation.random_seed`. Large results
-    lie beside the rows of their invocations (`protocol.partition.large_results`), and values
-    above 1 MiB come in pieces (`types.large_values`).
-    Calls have scopes and limit keys (`types.scopes`).
-    Invocations have a place in a trace (`types.trace_context`).
-    Rules and queues of flow control (`protocol.partition.flow`).
-    Schedules (`types.schedules`).
-    Producers ingest batches, which may wait in backlogs (`protocol.partition.backlog_table`).
+    32 MiB, up to `types.log.records.RECORD_BYTES_MAX`. `AttachInvocation.random_seed`. Large
+    results lie beside the rows of their invocations (`protocol.partition.large_results`), and
+    values above 1 MiB come in pieces (`types.execution.large_values`). Calls have scopes and limit
+    keys (`types.execution.scopes`). Invocations have a place in a trace
+    (`types.execution.trace_context`). Rules and queues of flow control (`protocol.partition.flow`).
+    Schedules (`types.execution.schedules`). Producers ingest batches, which may wait in backlogs
+    (`protocol.partition.backlog_table`).
     """
 
 

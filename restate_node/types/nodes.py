@@ -28,7 +28,7 @@ from enum import Enum
 from types import MappingProxyType
 
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.replication import LocationScope
+from restate_node.types.log.replication import LocationScope
 
 
 class Role(Enum):

@@ -28,8 +28,8 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation
-from restate_node.types.replication import ReplicationProperty
 
 PARTITION_KEY_MAX = (1 << 64) - 1
 PARTITIONS_MAX = (1 << 16) - 1

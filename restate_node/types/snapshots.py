@@ -23,7 +23,7 @@ from typing import Final, TypeAlias
 
 from restate_node.types.data_format import Format
 from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.offsets import INVALID_LSN, Lsn
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.partitions import KeyRange
 from restate_node.types.textual_ids import IdKind, id_text, parse_id, ulid
 

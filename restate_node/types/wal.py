@@ -25,18 +25,24 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from restate_node.types.execution.invocations import (
+    Failure,
+    Invocation,
+    Outcome,
+    RawInvocationId,
+    Retention,
+)
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.rules import Limits
+from restate_node.types.execution.schedules import Change, Moment
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
-from restate_node.types.ingestion import OffsetCall
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import Failure, Invocation, Outcome, RawInvocationId, Retention
-from restate_node.types.journal import AwaitPoint, Entry, MessageType
-from restate_node.types.large_values import Piece
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.ingestion import OffsetCall
+from restate_node.types.messages.invocations import Control
 from restate_node.types.partitions import KeyRange
-from restate_node.types.rules import Limits
-from restate_node.types.schedules import Change, Moment
-from restate_node.types.targets import TargetKind
-from restate_node.types.trace_context import InvocationTrace
 
 PRODUCER_ID_BYTES: Final = 16
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 import base64
 import re
 
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId
 
 _PREFIX = "sign_1"
 _SHAPE = re.compile(r"(?:sign_1|prom_1)([A-Za-z0-9_-]{38})={0,2}")

@@ -25,8 +25,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 
-from restate_node.types.options import OnAttemptsExhausted
-from restate_node.types.schema import (
+from restate_node.types.execution.schema import (
     Body,
     Compression,
     ContentPattern,
@@ -39,8 +38,9 @@ from restate_node.types.schema import (
     RetryOverrides,
     Service,
 )
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.steps import Steps, at_once, mapped
-from restate_node.types.targets import ServiceType, TargetKind
 
 VERSION_MIN: Final = 1
 VERSION_MAX: Final = 5

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.types.fabric import Hello, Proof, Refused, RpcCode, Welcome
+from restate_node.types.messages.fabric import Hello, Proof, Refused, RpcCode, Welcome
 from restate_node.types.metadata import MetadataVersions
 
 _HEADER = struct.Struct("<BQH16s")

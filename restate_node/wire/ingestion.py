@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
-from restate_node.types.ingestion import (
+from restate_node.types.messages.ingestion import (
     Acknowledgement,
     Defaults,
     ErrorKind,

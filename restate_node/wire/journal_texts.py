@@ -17,9 +17,9 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from restate_node.types import journal_commands as does
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import (
+from restate_node.types.execution import journal_commands as does
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import (
     Failure,
     Header,
     Outcome,
@@ -28,7 +28,7 @@ from restate_node.types.invocations import (
     Success,
     id_text,
 )
-from restate_node.types.journal import (
+from restate_node.types.execution.journal import (
     FIRST_CUSTOM,
     CompletionId,
     Entry,
@@ -38,9 +38,9 @@ from restate_node.types.journal import (
     is_command,
     is_notification,
 )
-from restate_node.types.settings import HIDDEN
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.options.settings import HIDDEN
 from restate_node.types.steps import Steps
-from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.wire import service_commands, service_notifications
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_values import parse

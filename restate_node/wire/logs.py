@@ -14,7 +14,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex, Version
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     InMemorySegment,
     Logs,
@@ -25,8 +25,8 @@ from restate_node.types.logs import (
     SealMarker,
     Segment,
 )
-from restate_node.types.offsets import Lsn
-from restate_node.types.replication import LocationScope, ReplicationProperty
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.wire.storage_codec import (
     U32,
     U63,

@@ -13,6 +13,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId, Version
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.partitions import (
     EpochMetadata,
@@ -26,7 +27,6 @@ from restate_node.types.partitions import (
     PlacementPolicy,
     ReplicaSetConfiguration,
 )
-from restate_node.types.replication import LocationScope, ReplicationProperty
 from restate_node.wire.storage_codec import U16, U32, U63, NodeNumber, decode_object, encode_changed
 
 

@@ -15,15 +15,20 @@ from typing import Any
 
 import msgspec
 
-from restate_node.types import forming_messages as forming
-from restate_node.types import gossip, ingestion, metadata, rules, schedules
-from restate_node.types import invocation_messages as invocations
-from restate_node.types import log_messages as log
-from restate_node.types import metadata_messages as store
-from restate_node.types import node_row_messages as node_rows
-from restate_node.types import process_messages as processes
-from restate_node.types import processor_messages as processors
-from restate_node.types.fabric import Swimlane
+from restate_node.types import metadata
+from restate_node.types.execution import rules, schedules
+from restate_node.types.messages import (
+    forming,
+    gossip,
+    ingestion,
+    invocations,
+    log,
+    node_rows,
+    processes,
+    processors,
+)
+from restate_node.types.messages import metadata as store
+from restate_node.types.messages.fabric import Swimlane
 
 encode = msgspec.msgpack.Encoder().encode
 

@@ -26,10 +26,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from restate_node.types.durations import duration_text, parse_duration_ms
-from restate_node.types.function_arns import is_arn
-from restate_node.types.ids import Version
-from restate_node.types.options import OnAttemptsExhausted
-from restate_node.types.schema import (
+from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.schema import (
     Body,
     Compression,
     ContentPattern,
@@ -46,8 +44,10 @@ from restate_node.types.schema import (
     Schema,
     Service,
 )
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.ids import Version
+from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.steps import Steps, at_once, mapped, pause_if_large
-from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.wire.storage_codec import (
     U32,
     U63,

@@ -1,8 +1,8 @@
 """Commands of the service protocol: what the entries of a journal ask for.
 
 An entry is stored as the bytes that an SDK sent. `meaning` decodes those that a server has to
-act on into `types.journal_commands`; the others it does not even parse. `command_name` is what
-people read in a list of entries.
+act on into `types.execution.journal_commands`; the others it does not even parse. `command_name` is
+what people read in a list of entries.
 
 Strings of the protocol are read as they are; names of state are bytes there and text here, as in
 every SDK.
@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import Header, Outcome, Success
-from restate_node.types.journal import Entry, MessageType, SignalIndex, SignalName
-from restate_node.types.journal_commands import (
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import Header, Outcome, Success
+from restate_node.types.execution.journal import Entry, MessageType, SignalIndex, SignalName
+from restate_node.types.execution.journal_commands import (
     Attach,
     Call,
     ClearAllState,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from restate_node.types.attempts import (
+from restate_node.types.execution.attempts import (
     JOURNAL_MISMATCH,
     PROTOCOL_VIOLATION,
     AttemptFailure,
@@ -19,8 +19,8 @@ from restate_node.types.attempts import (
     ServiceFrame,
     SessionBegin,
 )
-from restate_node.types.invocations import Success, id_text
-from restate_node.types.journal import (
+from restate_node.types.execution.invocations import Success, id_text
+from restate_node.types.execution.journal import (
     AwaitPoint,
     Combinator,
     CompletionId,

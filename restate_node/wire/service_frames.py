@@ -12,7 +12,7 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from restate_node.types.attempts import MalformedMessage, MessageTooLarge, ServiceFrame
+from restate_node.types.execution.attempts import MalformedMessage, MessageTooLarge, ServiceFrame
 
 _HEADER = struct.Struct(">HHI")
 HEADER_BYTES: Final = _HEADER.size

@@ -2,20 +2,20 @@
 
 All of them have the fields of one message, so one encoder and one decoder serve every type. Which
 result goes with which type is up to the caller: a Sleep completes with nothing, a Call with an
-outcome (`types.journal.MessageType`).
+outcome (`types.execution.journal.MessageType`).
 """
 
 from __future__ import annotations
 
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import (
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import (
     Failure,
     Outcome,
     RawInvocationId,
     Success,
     id_text,
 )
-from restate_node.types.journal import (
+from restate_node.types.execution.journal import (
     CompletionId,
     Entry,
     MessageType,

@@ -1,4 +1,5 @@
-"""Takes large values out of the frames of an SDK, and puts them back (`types.large_values`).
+"""Takes large values out of the frames of an SDK, and puts them back
+(`types.execution.large_values`).
 
     header | fields | value …………… | fields      ValueCutter ▼    ▲ frames_with_values
     header | fields | reference | fields        and the pieces
@@ -15,8 +16,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from restate_node.types.journal import MessageType
-from restate_node.types.large_values import (
+from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.large_values import (
     INLINE_BYTES_MAX,
     MARK,
     PIECE_BYTES,

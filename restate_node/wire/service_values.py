@@ -11,8 +11,8 @@ from typing import NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import Failure, Header, RawInvocationId, parse_id_text
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import Failure, Header, RawInvocationId, parse_id_text
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
 _M = TypeVar("_M", bound=Message)

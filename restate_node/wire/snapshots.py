@@ -24,7 +24,7 @@ from msgspec import UNSET, UnsetType
 
 from restate_node.types.data_format import Format
 from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import KeyRange
 from restate_node.types.snapshots import (
     LatestSnapshot,

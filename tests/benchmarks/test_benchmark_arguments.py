@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.arguments import parse
-from benchmarks.cases import CASES, find
+from benchmarks.appending.arguments import parse
+from benchmarks.appending.cases import CASES, find
 
 
 def test_everything_is_measured_by_default() -> None:

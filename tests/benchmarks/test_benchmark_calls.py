@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.call_load import CallRound
+from benchmarks.calling.call_load import CallRound
 from benchmarks.calls import Case
 from tests.process.node_processes import PROGRAMS, NodeProcess, end
 

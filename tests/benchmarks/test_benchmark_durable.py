@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from benchmarks import processes
+from benchmarks.calling.http_caller import Caller
+from benchmarks.calling.sleeping_service import MANIFEST, OBJECT, SERVICE, sleeping_service
+from benchmarks.common import processes
 from benchmarks.durable import Restarts, Suspended
-from benchmarks.http_caller import Caller
-from benchmarks.sleeping_service import MANIFEST, OBJECT, SERVICE, sleeping_service
-from restate_node.types.journal import MessageType
+from restate_node.types.execution.journal import MessageType
 from restate_node.wire.endpoint_manifest import parse_manifest
 from restate_node.wire.service_frames import FrameDecoder
 

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from benchmarks.load import ClosedLoop, make_batches
-from benchmarks.measurement import Figures, Round, percentile
+from benchmarks.appending.load import ClosedLoop, make_batches
+from benchmarks.common.measurement import Figures, Round, percentile
 from restate_node.bifrost.appender import OnCommitted
 from restate_node.bifrost.errors import AppendFailed
-from restate_node.types.offsets import Lsn
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.records import RecordBatch
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.grown_stores import add_history, completed_invocation
+from benchmarks.calling.grown_stores import add_history, completed_invocation
 from benchmarks.growth import Figure
-from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.ids import PartitionId
 

@@ -11,16 +11,16 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from benchmarks.operations import as_json, as_table
-from benchmarks.operations_arguments import CASES, STORES, parse
-from benchmarks.operations_figures import (
+from benchmarks.operating.arguments import CASES, STORES, parse
+from benchmarks.operating.figures import (
     ReplicationFigures,
     TransferFigures,
     TransferRound,
     TrimFigures,
 )
+from benchmarks.operating.strain import straining
+from benchmarks.operations import as_json, as_table
 from benchmarks.plain_copy import PlainCopy, plain_copy
-from benchmarks.strain import straining
 
 
 def transfer(seconds: float) -> TransferRound:

@@ -9,11 +9,9 @@ from xml.etree import ElementTree
 import pytest
 from rich.console import Console
 
-from benchmarks.cases import find
-from benchmarks.failover import FailOver
-from benchmarks.measurement import Figures, Round
-from benchmarks.plot import HEIGHT, WIDTH, Point, draw
-from benchmarks.report import (
+from benchmarks.appending.cases import find
+from benchmarks.appending.plot import HEIGHT, WIDTH, Point, draw
+from benchmarks.appending.report import (
     Report,
     append_row,
     as_json,
@@ -22,6 +20,8 @@ from benchmarks.report import (
     idle_row,
     print_table,
 )
+from benchmarks.calling.failover import FailOver
+from benchmarks.common.measurement import Figures, Round
 
 SVG = "{http://www.w3.org/2000/svg}"
 

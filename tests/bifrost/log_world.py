@@ -42,12 +42,14 @@ from restate_node.types.ids import (
     Version,
     loglet_id,
 )
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Logs,
     ProviderConfiguration,
     ProviderKind,
     ReplicatedParams,
 )
+from restate_node.types.log.records import RecordBatch, pack
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import (
     DoesNotExist,
@@ -56,8 +58,6 @@ from restate_node.types.metadata_kv import (
     VersionedValue,
 )
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
-from restate_node.types.records import RecordBatch, pack
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration

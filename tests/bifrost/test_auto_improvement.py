@@ -19,7 +19,7 @@ from restate_node.types.ids import (
     Version,
     loglet_id,
 )
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     Logs,
     ProviderConfiguration,
@@ -27,10 +27,10 @@ from restate_node.types.logs import (
     ReplicatedParams,
     ReplicatedSegment,
 )
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
-from restate_node.types.offsets import Lsn
-from restate_node.types.replication import ReplicationProperty
 
 ME = GenerationalNodeId(PlainNodeId(1), 1)
 TWO = ReplicationProperty.of_nodes(2)

@@ -11,7 +11,6 @@ import asyncio
 from dataclasses import dataclass, field
 
 import pytest
-from log_world import LOG, Host, World, batch, tell
 
 from restate_node.bifrost.appender import BATCH_BYTES_MAX, Appender
 from restate_node.bifrost.errors import AppendFailed, CannotReconfigure, LogUnavailable, UnknownLog
@@ -19,10 +18,11 @@ from restate_node.bifrost.log import ANY_SEGMENT, SegmentRequest
 from restate_node.protocol.log.read_cursor import Gap, RecordRun
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.types.ids import LogId, SegmentIndex
-from restate_node.types.logs import ProviderKind, SealMarker
-from restate_node.types.offsets import OLDEST_LSN, Lsn, TailState
-from restate_node.types.records import RecordBatch
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.log.chains import ProviderKind, SealMarker
+from restate_node.types.log.offsets import OLDEST_LSN, Lsn, TailState
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.log.replication import ReplicationProperty
+from tests.bifrost.log_world import LOG, Host, World, batch, tell
 
 
 @dataclass

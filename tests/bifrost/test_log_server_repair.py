@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import TypeVar
 
 import pytest
-from log_world import LOG, Host, World, batch, tell
 
 from restate_node.bifrost.appender import Appender
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
@@ -21,9 +20,12 @@ from restate_node.roles.log_server.service import LogServerState
 from restate_node.roles.log_server.start import StartMode
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.medium import DiskFaults
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log_messages import (
+from restate_node.types.log.chains import ReplicatedSegment, SealMarker
+from restate_node.types.log.offsets import LogletOffset, Lsn, to_offset
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.log import (
     GetLogletInfo,
     GetRecords,
     LogletHeader,
@@ -33,10 +35,8 @@ from restate_node.types.log_messages import (
     Status,
     Store,
 )
-from restate_node.types.logs import ReplicatedSegment, SealMarker
 from restate_node.types.nodes import StorageState
-from restate_node.types.offsets import LogletOffset, Lsn, to_offset
-from restate_node.types.records import RecordBatch
+from tests.bifrost.log_world import LOG, Host, World, batch, tell
 
 T = TypeVar("T")
 

@@ -12,15 +12,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 import pytest
-from log_world import World, appended, batch
 
 from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import LogletId
-from restate_node.types.log_messages import AppendStatus
-from restate_node.types.offsets import LogletOffset, LogletTail, TailState
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.offsets import LogletOffset, LogletTail, TailState
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.log import AppendStatus
+from tests.bifrost.log_world import World, appended, batch
 
 SEEDS = range(3)
 

@@ -11,16 +11,16 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from log_world import LOG, Host, World, tell
-from test_log_scenarios import Writer, check, patient_tail, read_until
 
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.bifrost.log import SegmentRequest
 from restate_node.roles.log_server.start import StartMode
 from restate_node.types.ids import PlainNodeId, SegmentIndex
-from restate_node.types.logs import ReplicatedSegment
+from restate_node.types.log.chains import ReplicatedSegment
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.nodes import NodesConfiguration, StorageState
-from restate_node.types.offsets import Lsn
+from tests.bifrost.log_world import LOG, Host, World, tell
+from tests.bifrost.test_log_scenarios import Writer, check, patient_tail, read_until
 
 PAIR = (PlainNodeId(1), PlainNodeId(2))
 BURST = 100

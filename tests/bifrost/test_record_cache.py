@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from restate_node.bifrost.replicated.record_cache import RecordCache, cost
 from restate_node.types.ids import LogletId
-from restate_node.types.log_messages import StoredRun
-from restate_node.types.offsets import LogletOffset
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.messages.log import StoredRun
 
 STEPS = st.lists(
     st.tuples(st.integers(0, 2), st.integers(1, 3), st.integers(0, 700), st.booleans()),

@@ -6,19 +6,19 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from log_world import Host, World, appended, batch, tell
 
 from restate_node.bifrost.loglet import AppendResult, Loglet, LogletUnavailable
 from restate_node.roles.log_server.service import LogServerState
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.runtime.simulated.medium import DiskFaults
-from restate_node.types.fabric import Swimlane
-from restate_node.types.log_messages import AppendStatus, LogletHeader, Records, Status, Store
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.fabric import Swimlane
+from restate_node.types.messages.log import AppendStatus, LogletHeader, Records, Status, Store
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import StorageState
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
-from restate_node.types.records import RecordBatch
+from tests.bifrost.log_world import Host, World, appended, batch, tell
 
 
 def texts(records: Records) -> list[str]:

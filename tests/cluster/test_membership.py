@@ -19,8 +19,6 @@ from restate_node.protocol.handshake import Identity
 from restate_node.runtime.ports import FrameAcceptor, FrameConnection, FrameReceiver, Unreachable
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
-from restate_node.types.fabric import Peer, Swimlane
-from restate_node.types.gossip import Gossip, NodeLiveness, Phase
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -28,9 +26,11 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
+from restate_node.types.messages.fabric import Peer, Swimlane
+from restate_node.types.messages.gossip import Gossip, NodeLiveness, Phase
 from restate_node.types.metadata import MetadataVersions
 from restate_node.types.nodes import Node, NodesConfiguration
-from restate_node.types.options import GossipOptions
+from restate_node.types.options.gossip import GossipOptions
 
 T = TypeVar("T")
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from restate_node.cluster.metadata_cache import ForeignCluster, MetadataCache
-from restate_node.types.fabric import Peer
+from restate_node.types.execution.schema import Deployment, HttpVersion, ProtocolMode, Schema
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.logs import Logs
+from restate_node.types.log.chains import Logs
+from restate_node.types.messages.fabric import Peer
 from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import Node, NodesConfiguration
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.schema import Deployment, HttpVersion, ProtocolMode, Schema
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.schema import encode_schema
 from restate_node.wire.storage_codec import CodecError, encode_shape

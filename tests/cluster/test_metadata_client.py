@@ -22,18 +22,7 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.metadata_kv import (
-    DoesNotExist,
-    Done,
-    MatchesVersion,
-    Outcome,
-    PreconditionFailed,
-    Put,
-    Rejected,
-    RequestId,
-    VersionedValue,
-)
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.metadata import (
     Answer,
     Executed,
     KvReply,
@@ -48,7 +37,18 @@ from restate_node.types.metadata_messages import (
     ValueFound,
     VersionFound,
 )
-from restate_node.types.options import MetadataClientOptions
+from restate_node.types.metadata_kv import (
+    DoesNotExist,
+    Done,
+    MatchesVersion,
+    Outcome,
+    PreconditionFailed,
+    Put,
+    Rejected,
+    RequestId,
+    VersionedValue,
+)
+from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.wire.storage_codec import encode_shape
 
 VALUE = VersionedValue(Version(3), encode_shape({"version": 3}))

@@ -16,9 +16,9 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.fabric import Peer
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.logs import Logs
+from restate_node.types.log.chains import Logs
+from restate_node.types.messages.fabric import Peer
 from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import TOMBSTONE, Node, NodesConfiguration, Tombstone
 from restate_node.wire.logs import encode_logs

@@ -8,9 +8,9 @@ import pytest
 
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.runtime.simulated.loop import simulate
-from restate_node.types.fabric import RpcCode, RpcFailure
-from restate_node.types.gossip import Leadership
-from restate_node.types.invocation_messages import ReadRows, Rows
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.invocations import ReadRows, Rows
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 

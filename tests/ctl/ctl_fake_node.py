@@ -13,9 +13,8 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from restate_node.types.grpc_methods import Method, StreamMethod, UnaryMethod
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, Version
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     Logs,
     ProviderConfiguration,
@@ -23,9 +22,10 @@ from restate_node.types.logs import (
     ReplicatedParams,
     ReplicatedSegment,
 )
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.grpc_methods import Method, StreamMethod, UnaryMethod
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
-from restate_node.types.offsets import Lsn
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.pb import common_pb2

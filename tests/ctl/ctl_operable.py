@@ -10,13 +10,12 @@ from typing import Any
 
 import grpc
 import pytest
-from ctl_fake_node import FakeNode, Refusal, members, one_log
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.__main__ import run
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodesConfiguration, WorkerState
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import encode_partition_table
 from restate_node.wire.pb import cluster_ctrl_pb2, cluster_pb2, common_pb2, metadata_pb2
@@ -24,6 +23,7 @@ from restate_node.wire.pb import operator_pb2 as operator
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, GetResponse, PutRequest
 from restate_node.wire.pb.methods import ClusterCtrlSvc, MetadataProxySvc, OperatorSvc
 from restate_node.wire.storage_codec import decode_version
+from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
 
 NODES_KEY = "nodes_config"
 FAILED = grpc.StatusCode.FAILED_PRECONDITION

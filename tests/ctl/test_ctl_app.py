@@ -17,7 +17,6 @@ from typing import Any
 
 import grpc
 import pytest
-from ctl_fake_node import FakeNode, Refusal, members, one_log
 from typer.main import get_command
 
 from restate_node import __version__, version_line
@@ -25,9 +24,9 @@ from restate_node.ctl.__main__ import run
 from restate_node.ctl.app import NOUNS
 from restate_node.ctl.command import unless_interrupted
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.render import Report
+from restate_node.ctl.output.render import Report
 from restate_node.types.ids import LogId, Version
-from restate_node.types.logs import ReplicatedSegment
+from restate_node.types.log.chains import ReplicatedSegment
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import decode_logs
 from restate_node.wire.partitions import decode_partition_table
@@ -46,6 +45,7 @@ from restate_node.wire.pb.node_ctl_svc_pb2 import (
     ProvisionClusterResponse,
 )
 from restate_node.wire.storage_codec import encode_shape
+from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
 
 COMMAND = [sys.executable, "-m", "restate_node.ctl"]
 

@@ -6,15 +6,15 @@ import json
 from dataclasses import replace
 
 import pytest
-from ctl_operable import Ctl, Operable, ctl
 
 from restate_node.types.ids import PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.types.partitions import EpochMetadata
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.partitions import encode_epoch_metadata
 from restate_node.wire.pb import operator_pb2 as operator
+from tests.ctl.ctl_operable import Ctl, Operable, ctl
 
 assert ctl  # a fixture
 

@@ -9,14 +9,12 @@ from typing import Any
 
 import grpc
 import pytest
-from ctl_fake_node import Refusal, members, one_log
-from ctl_operable import Ctl, Operable, ctl
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.types.ids import PartitionId, PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.partitions import EpochMetadata, NodeAffinity
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.logs import encode_params
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
@@ -24,6 +22,8 @@ from restate_node.wire.pb import operator_pb2 as operator
 from restate_node.wire.pb.methods import ClusterCtrlSvc, MetadataServerSvc, NodeCtlSvc, OperatorSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import TriggerCompactionResponse
 from restate_node.wire.storage_codec import encode_shape
+from tests.ctl.ctl_fake_node import Refusal, members, one_log
+from tests.ctl.ctl_operable import Ctl, Operable, ctl
 
 assert ctl  # a fixture
 LOG_0 = PartitionId(0)

@@ -7,12 +7,12 @@ from typing import Any
 
 import grpc
 import pytest
-from ctl_fake_node import FakeNode, Refusal, members, one_log
-from ctl_operable import Ctl, ctl
 
 from restate_node.types.metadata import MetadataKind
 from restate_node.wire.pb import operator_pb2 as messages
 from restate_node.wire.pb.methods import OperatorSvc
+from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
+from tests.ctl.ctl_operable import Ctl, ctl
 
 assert ctl  # a fixture
 RECOVER = ("metadata-server", "recover", "--from", "N2")

@@ -9,15 +9,15 @@ from typing import Any
 
 import grpc
 import pytest
-from ctl_fake_node import Refusal, members
-from ctl_operable import Ctl, Operable, ctl
 
 from restate_node.ctl.commands.loglet_repair import progress_line
-from restate_node.ctl.progress import bar_line
+from restate_node.ctl.output.progress import bar_line
 from restate_node.types.ids import LogId, SegmentIndex, loglet_id
 from restate_node.types.nodes import Role, StorageState
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import MissingRecords, RepairProgress
+from tests.ctl.ctl_fake_node import Refusal, members
+from tests.ctl.ctl_operable import Ctl, Operable, ctl
 
 assert ctl  # a fixture
 

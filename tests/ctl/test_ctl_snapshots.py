@@ -9,14 +9,14 @@ from typing import Any
 
 import grpc
 import pytest
-from ctl_fake_node import Refusal
-from ctl_operable import Ctl, Ended, Operable, ctl
 
-from restate_node.ctl.snapshot_rows import problems_by_reason
+from restate_node.ctl.output.snapshot_rows import problems_by_reason
 from restate_node.types.ids import PartitionId
 from restate_node.wire.pb import operator_pb2 as messages
 from restate_node.wire.pb.cluster_ctrl_pb2 import CreatePartitionSnapshotResponse
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
+from tests.ctl.ctl_fake_node import Refusal
+from tests.ctl.ctl_operable import Ctl, Ended, Operable, ctl
 
 assert ctl  # a fixture
 

@@ -10,14 +10,14 @@ from typing import Any
 import grpc
 import pyarrow as pa
 import pytest
-from ctl_fake_node import FakeNode, Refusal, members
 
-from restate_node.ctl import link
 from restate_node.ctl.__main__ import run
+from restate_node.ctl.client import link
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.sql_rows import read_answer
+from restate_node.ctl.output.sql_rows import read_answer
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryResponse
 from restate_node.wire.pb.methods import ClusterCtrlSvc
+from tests.ctl.ctl_fake_node import FakeNode, Refusal, members
 
 MOMENT = datetime(2026, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)
 SCHEMA = pa.schema(

@@ -6,16 +6,16 @@ import asyncio
 
 import msgspec
 import pytest
-from fabric_world import CLUSTER, FabricWorld, address, tell
 
 from restate_node.protocol.handshake import Identity, hello
 from restate_node.protocol.secret_proofs import MISSING
 from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.fabric import Peer, Refused, RpcCode, RpcFailure, Swimlane
 from restate_node.types.ids import LogletId, PlainNodeId
-from restate_node.types.log_messages import GetLogletInfo, LogletHeader, LogletInfo, Status
-from restate_node.types.offsets import LogletOffset
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.messages.fabric import Peer, Refused, RpcCode, RpcFailure, Swimlane
+from restate_node.types.messages.log import GetLogletInfo, LogletHeader, LogletInfo, Status
 from restate_node.wire.frames import decode_handshake, encode_handshake
+from tests.fabric.fabric_world import CLUSTER, FabricWorld, address, tell
 
 INFO = LogletInfo(LogletHeader(Status.OK, LogletOffset(1), LogletOffset(1), False), LogletOffset(0))
 SECRET = ClusterSecret("a secret of some length")

@@ -7,7 +7,6 @@ from random import Random
 
 import msgspec
 import pytest
-from fabric_world import CLUSTER, FabricHost, FabricWorld, address, members, node, tell
 
 from restate_node.fabric import fabric, incoming, outgoing, router
 from restate_node.fabric.fanout import ask_each
@@ -15,9 +14,10 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.handshake import Identity, hello
 from restate_node.runtime.ports import FrameConnection
 from restate_node.runtime.simulated.hosts import Death
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure, Swimlane
 from restate_node.types.ids import LogletId, PlainNodeId
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure, Swimlane
+from restate_node.types.messages.log import (
     GetLogletInfo,
     GetRecords,
     LogletHeader,
@@ -29,7 +29,6 @@ from restate_node.types.log_messages import (
     StoredRun,
 )
 from restate_node.types.metadata import MetadataKind
-from restate_node.types.offsets import LogletOffset
 from restate_node.wire.frames import (
     decode_frame,
     decode_handshake,
@@ -38,6 +37,7 @@ from restate_node.wire.frames import (
     encode_reply,
 )
 from restate_node.wire.rpc_catalog import encode, method_of
+from tests.fabric.fabric_world import CLUSTER, FabricHost, FabricWorld, address, members, node, tell
 
 HEADER = LogletHeader(Status.OK, LogletOffset(1), LogletOffset(1), False)
 INFO = LogletInfo(HEADER, LogletOffset(0))

@@ -16,9 +16,10 @@ from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import ShutdownCause
-from restate_node.types.options import MetadataClientOptions, NodeOptions
-from restate_node.types.processor_messages import DetailedRunMode
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.processors import DetailedRunMode
+from restate_node.types.options.metadata_client import MetadataClientOptions
+from restate_node.types.options.node import NodeOptions
 
 PATIENCE_S = 30.0
 

@@ -16,10 +16,10 @@ from restate_node.node.config.loading import (
     load_config,
 )
 from restate_node.node.config.sources import read_text
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
-from restate_node.types.options import DurabilityMode, ListenMode, LogProvider
-from restate_node.types.replication import ReplicationProperty
-from restate_node.types.settings import walk
+from restate_node.types.options.choices import DurabilityMode, ListenMode, LogProvider
+from restate_node.types.options.settings import walk
 
 CONFIG_DIRECTORY = Path(__file__).parents[2] / "config"
 

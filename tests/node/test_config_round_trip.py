@@ -12,10 +12,11 @@ import pytest
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import settle_retries
 from restate_node.node.config.text import toml_text
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import NodeLocation
-from restate_node.types.options import ListenMode, NodeOptions
-from restate_node.types.replication import LocationScope, ReplicationProperty
-from restate_node.types.settings import Entry, Kind, Setting, mapped, walk
+from restate_node.types.options.choices import ListenMode
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import Entry, Kind, Setting, mapped, walk
 
 LETTERS = "ab \"'\\\n\r\t\x00\x7f\u0085üé€漢\u2028\ufeff😀#=[]{},$%1"
 NAMES = ("eu", "a1", "node-7")

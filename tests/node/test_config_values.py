@@ -16,8 +16,8 @@ from restate_node.node.config.values import (
     render,
     size_text,
 )
-from restate_node.types.replication import ReplicationProperty
-from restate_node.types.settings import Kind, of_kind
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.options.settings import Kind, of_kind
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ import pytest
 
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.variables import structured
-from restate_node.types.replication import ReplicationProperty
-from restate_node.types.settings import walk
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.options.settings import walk
 
 
 @pytest.mark.parametrize(

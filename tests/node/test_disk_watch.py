@@ -7,7 +7,7 @@ import asyncio
 from restate_node.node.disk_watch import LOOK_S, RESERVED_FILE, DiskWatch
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.log.replication import ReplicationProperty
 from tests.node.node_world import NodeWorld, run
 
 

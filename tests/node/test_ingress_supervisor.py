@@ -10,9 +10,9 @@ from restate_node.node.ingress.supervisor import SILENT_S_MAX
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.sim.recorder import Recorder
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.scenario import Scenario
-from restate_node.sim.timeline import Timeline
 from restate_node.sim.world import World, WorldOptions
 from restate_node.types import metrics
 from restate_node.types.metadata import MetadataKind

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from node_world import NodeWorld, run
 
 from restate_node.node import boot
 from restate_node.node.marker import MARKER_FILE, MarkerError, binary_version
@@ -20,10 +19,11 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.types.data_format import HIGHEST_FORMAT, NewerFormat
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.log.storage_marker import StorageMarker, encode_marker
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState
-from restate_node.types.storage_marker import StorageMarker, encode_marker
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
+from tests.node.node_world import NodeWorld, run
 
 
 def test_single_node_founds_a_cluster_and_leads_all_of_it() -> None:

@@ -26,12 +26,12 @@ from restate_node.node.node_ctl import (
 )
 from restate_node.runtime.ports import StoreError
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.grpc_status import GrpcError, StatusCode
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
-from restate_node.types.options import NodeOptions
-from restate_node.types.replication import ReplicationProperty
+from restate_node.types.options.node import NodeOptions
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.pb import cluster_pb2, common_pb2
 from restate_node.wire.pb import node_ctl_svc_pb2 as messages

@@ -10,11 +10,11 @@ import msgspec
 from restate_node.node.node_rows import OwnRows
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.types.cluster_tables import NODE_TABLES
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, loglet_id
-from restate_node.types.node_row_messages import NodeRows, ReadNodeRows
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import HIDDEN, secrets, walk
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import HIDDEN, secrets, walk
 
 ME = GenerationalNodeId(PlainNodeId(1), 2)
 PEER = Peer(ME, "here")
@@ -69,7 +69,7 @@ class Loaded:
 
     def loaded(self) -> list[LogletWorker]:
         from restate_node.protocol.log.loglet_store import LogletState, PersistedLoglet
-        from restate_node.types.offsets import LogletOffset
+        from restate_node.types.log.offsets import LogletOffset
 
         kept = PersistedLoglet(ME, sealed=True, trim_point=LogletOffset(3))
         state = LogletState(loglet_id(LogId(4), SegmentIndex(2)), kept, LogletOffset(9))

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from restate_node.node.process import StartError, _sockets
-from restate_node.types.options import ListenMode, NodeOptions
+from restate_node.types.options.choices import ListenMode
+from restate_node.types.options.node import NodeOptions
 
 
 def test_a_temporary_directory_is_made_only_if_it_is_needed(

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from node_world import NodeWorld, run
-
 from restate_node.runtime.tasks import TaskKind
+from tests.node.node_world import NodeWorld, run
 
 
 def test_a_node_without_a_cluster_gives_up() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restate_node.node.config.loading import ConfigError, load_config
-from restate_node.types.option_choices import TlsMode
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.node import NodeOptions
 
 FILES = 'cert-file = "n.pem"\nkey-file = "n.key"\n'
 

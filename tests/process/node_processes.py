@@ -25,7 +25,7 @@ from threading import Event
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from restate_node.runtime.real.front_address import free_port
+from restate_node.runtime.real.sockets.front_address import free_port
 from tests.process.endpoint import counter_endpoint
 
 T = TypeVar("T")

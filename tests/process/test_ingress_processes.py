@@ -13,7 +13,7 @@ from time import monotonic
 
 import pytest
 
-from restate_node.runtime.real.request_count import BUSY_REQUESTS
+from restate_node.runtime.real.http.request_count import BUSY_REQUESTS
 from tests.process.counting_load import CountingLoad
 from tests.process.node_processes import HOST, NodeProcess, clean_environment, end, eventually, http
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio

@@ -19,7 +19,7 @@ import restate
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from prometheus_client.parser import text_string_to_metric_families
 
-from restate_node.roles.worker.buffered_rows import UNWRITTEN_BYTES_MAX
+from restate_node.roles.worker.replica.buffered_rows import UNWRITTEN_BYTES_MAX
 from restate_node.types import metrics
 from tests.process.node_processes import HOST, NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here

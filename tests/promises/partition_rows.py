@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.ids import PartitionId
 from tests.process.node_processes import NodeProcess

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.runtime.real.objects.s3_client import S3Client
-from restate_node.types.options import SnapshotOptions
+from restate_node.types.options.snapshots import SnapshotOptions
 from tests.process.node_processes import eventually
 from tests.promises.operations_cluster import OperatedCluster
 from tests.promises.partition_rows import partition_rows

@@ -6,7 +6,7 @@ import pytest
 
 from restate_node.protocol.clock_skew import ClockSkews
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.options import GossipOptions
+from restate_node.types.options.gossip import GossipOptions
 
 PEER = PlainNodeId(2)
 LASTING_S = 5.0

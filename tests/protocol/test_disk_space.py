@@ -18,10 +18,10 @@ from restate_node.types.ids import (
     Version,
     loglet_id,
 )
-from restate_node.types.logs import ReplicatedParams, ReplicatedSegment
+from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
-from restate_node.types.offsets import Lsn
-from restate_node.types.replication import ReplicationProperty
 
 GIB = 1024**3
 

@@ -16,7 +16,7 @@ from restate_node.protocol.forming import (
     WrongCluster,
     decide,
 )
-from restate_node.types.forming_messages import Introduction, Standing
+from restate_node.types.messages.forming import Introduction, Standing
 
 LOOKING, CANDIDATE, ORDERED = Standing.LOOKING, Standing.CANDIDATE, Standing.ORDERED
 FOUNDING, MEMBER = Standing.FOUNDING, Standing.MEMBER

@@ -7,9 +7,9 @@ import pytest
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.protocol.founding import why_wait
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState
 from restate_node.types.partitions import EpochMetadata, PartitionTable
-from restate_node.types.replication import ReplicationProperty
 
 ONE_COPY = ReplicationProperty.of_nodes(1)
 PLACED = EpochMetadata(Version(1)).set_initial_current(ONE_COPY, (PlainNodeId(1),), now_ms=1)

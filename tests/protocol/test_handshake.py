@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from restate_node.protocol.handshake import Identity, answer, hello, objection
-from restate_node.types.fabric import PROTOCOL_VERSION, Hello, Refused, Welcome
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Refused, Welcome
 
 ME = Identity("c", 7, GenerationalNodeId(PlainNodeId(1), 5))
 JOINING = Identity("c", 0, None)

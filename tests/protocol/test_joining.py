@@ -17,7 +17,8 @@ from restate_node.protocol.joining import (
 )
 from restate_node.types.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.logs import ProviderConfiguration, ProviderKind
+from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import (
     MetadataServerState,
     NodeLocation,
@@ -25,7 +26,6 @@ from restate_node.types.nodes import (
     Role,
     StorageState,
 )
-from restate_node.types.replication import ReplicationProperty
 
 NOW = 7 << 22
 

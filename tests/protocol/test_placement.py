@@ -20,6 +20,7 @@ from restate_node.protocol.placement import (
     unplaceable,
 )
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodeLocation, NodesConfiguration, Role, WorkerState
 from restate_node.types.partitions import (
     EpochMetadata,
@@ -29,7 +30,6 @@ from restate_node.types.partitions import (
     PartitionTable,
     PlacementPolicy,
 )
-from restate_node.types.replication import ReplicationProperty
 
 P0 = PartitionId(0)
 LEADER = ProcessorReport(ProcessorMode.LEADER, replay_active=True)

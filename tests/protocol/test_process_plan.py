@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.process_plan import ProcessPlan, plan_processes
-from restate_node.types.settings import MEBIBYTE
+from restate_node.types.options.settings import MEBIBYTE
 
 
 @pytest.mark.parametrize(

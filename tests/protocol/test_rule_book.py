@@ -21,7 +21,7 @@ from restate_node.protocol.rule_book import (
     patterns_for,
     put_rules,
 )
-from restate_node.types.rules import RULES_MAX, Limits, Rate, RuleBook
+from restate_node.types.execution.rules import RULES_MAX, Limits, Rate, RuleBook
 
 HOURLY = Rate(1, "hour")
 

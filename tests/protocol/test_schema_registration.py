@@ -16,8 +16,7 @@ from restate_node.protocol.schema_registration import (
     remove,
     update,
 )
-from restate_node.types.ids import Version
-from restate_node.types.schema import (
+from restate_node.types.execution.schema import (
     Deployment,
     Handler,
     HttpVersion,
@@ -25,7 +24,8 @@ from restate_node.types.schema import (
     Schema,
     Service,
 )
-from restate_node.types.targets import ServiceType, TargetKind
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.ids import Version
 
 EMPTY = Schema(Version(0))
 

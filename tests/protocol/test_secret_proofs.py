@@ -14,8 +14,8 @@ from restate_node.protocol.secret_proofs import (
     Connecting,
 )
 from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.fabric import PROTOCOL_VERSION, Hello, Proof, Refused, Welcome
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Proof, Refused, Welcome
 
 NODE = GenerationalNodeId(PlainNodeId(1), 1)
 GREETING = Hello(PROTOCOL_VERSION, "our cluster", 7, NODE, 0)

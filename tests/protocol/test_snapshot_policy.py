@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.snapshot_policy import NewestSnapshot, SnapshotPolicy, is_due
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 
 NEVER = SnapshotPolicy(None, None)
 RECORDS = SnapshotPolicy(None, 10)

@@ -19,11 +19,11 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.fabric import Peer
 from restate_node.types.ids import GenerationalNodeId, LogletId, PlainNodeId
-from restate_node.types.log_messages import Seal, Store, TrimLoglet
-from restate_node.types.offsets import LogletOffset
-from restate_node.types.records import pack
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.log.records import pack
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.log import Seal, Store, TrimLoglet
 from restate_node.wire.pb import log_server_common_pb2 as common
 from restate_node.wire.pb import log_server_pb2 as messages
 

@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.runtime.log_filter import parse_log_filter
 
-WORKER = "restate_node.roles.worker.leader"
+WORKER = "restate_node.roles.worker.leader.election"
 BIFROST = "restate_node.bifrost.appender"
 LIBRARY = "hypercorn.error"
 

@@ -15,10 +15,10 @@ from restate_node.runtime.simulated.substitution import substituted
 from restate_node.sim.checkers import one_cluster
 from restate_node.sim.formation import SHARED_NAME, EarlyDeath, Formation, choose
 from restate_node.sim.formation_run import form_cluster
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.mutants.forming import hasty_founder, name_is_one_node
-from restate_node.sim.recorder import Recorder
-from restate_node.sim.timeline import Timeline
 from restate_node.sim.world import World, WorldOptions
 
 HOSTS = ("n1", "n2", "n3")

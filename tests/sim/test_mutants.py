@@ -11,14 +11,14 @@ import pytest
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.substitution import Substitution, substituted
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.budget import Budget
+from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
+from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble
 from restate_node.sim.mutants.catalog import MUTANTS
-from restate_node.sim.nemesis import Crash, Direction, Isolation, Pause
-from restate_node.sim.nemesis_storage import FullDisk, ObjectFault, ObjectTrouble
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import MANY_PARTITIONS, Pace, Scenario, SnapshotPolicy
 from restate_node.sim.world import WorldOptions
-from restate_node.types.options import DurabilityMode
+from restate_node.types.options.choices import DurabilityMode
 
 SEEDS_MAX = 300
 

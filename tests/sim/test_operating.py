@@ -10,11 +10,13 @@ from typing import Any, get_args, get_type_hints
 import pytest
 
 from restate_node.node.edges import grpc_handlers, node_ctl
-from restate_node.roles.admin.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.sim.history import History
-from restate_node.sim.history_cluster import ClusterSeen, OperatorSaid, StatusSaid
+from restate_node.sim.history.cluster import ClusterSeen, OperatorSaid, StatusSaid
+from restate_node.sim.history.events import History
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.operating.commands import (
     COMMANDS,
     NONSENSE,
@@ -26,11 +28,9 @@ from restate_node.sim.operating.commands import (
 from restate_node.sim.operating.console import Console, OperationRefused
 from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import read_nodes, say_status, survey
-from restate_node.sim.recorder import Recorder
 from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy
-from restate_node.sim.timeline import Timeline
 from restate_node.sim.world import NodeLife, World, WorldOptions
-from restate_node.types.grpc_methods import Method
+from restate_node.types.messages.grpc_methods import Method
 from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.wire.pb import cluster_ctrl_pb2 as ctrl
 from restate_node.wire.pb import methods

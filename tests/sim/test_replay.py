@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 PROGRAM = """
-from restate_node.sim.budget import Budget
+from restate_node.sim.faults.budget import Budget
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy
 from restate_node.sim.world import WorldOptions

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from restate_node.runtime.simulated.streams import Streams
-from restate_node.sim.budget import QUIET, Budget
-from restate_node.sim.nemesis import (
+from restate_node.sim.faults.budget import QUIET, Budget
+from restate_node.sim.faults.nemesis import (
     LONG_CUT_SECONDS,
     Blackout,
     Crash,
@@ -18,10 +18,10 @@ from restate_node.sim.nemesis import (
     end,
     plan_all,
 )
-from restate_node.sim.nemesis_storage import FullDisk, ObjectTrouble, Rot, StoreLoss
+from restate_node.sim.faults.storage import FullDisk, ObjectTrouble, Rot, StoreLoss
 from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy, choose
 from restate_node.sim.world import WorldOptions, node_options
-from restate_node.types.option_rules import validate
+from restate_node.types.options.validation import validate
 
 SEEDS = range(200)
 HOSTS = ("n1", "n2", "n3")

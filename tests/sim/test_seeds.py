@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text, main
-from restate_node.sim.budget import QUIET, Budget
+from restate_node.sim.faults.budget import QUIET, Budget
 from restate_node.sim.run import RunOptions, run_seed
 
 SHORT = Budget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)

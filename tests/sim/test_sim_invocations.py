@@ -10,7 +10,7 @@ import pytest
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.streams import Streams
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.budget import Budget
+from restate_node.sim.faults.budget import Budget
 from restate_node.sim.load import Kind, Load, choose_load
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.scenario import Scenario

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.budget import Budget
+from restate_node.sim.faults.budget import Budget
 from restate_node.sim.load import Kind, Load
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import Scenario

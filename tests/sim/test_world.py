@@ -7,13 +7,13 @@ import asyncio
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.sim.history import History, NodeEnded, NodeReady, NodeStarted
-from restate_node.sim.injection import carry_out
-from restate_node.sim.nemesis import Crash, DiskError, DiskOperation, Fault
-from restate_node.sim.recorder import Recorder
-from restate_node.sim.timeline import Timeline
+from restate_node.sim.faults.injection import carry_out
+from restate_node.sim.faults.nemesis import Crash, DiskError, DiskOperation, Fault
+from restate_node.sim.history.events import History, NodeEnded, NodeReady, NodeStarted
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.world import NodeLife, World, WorldOptions, node_options
-from restate_node.types.option_rules import validate
+from restate_node.types.options.validation import validate
 
 ONE = WorldOptions(hosts=("n1",), replication=1, partitions=1)
 

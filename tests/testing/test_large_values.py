@@ -10,7 +10,7 @@ import restate as sdk
 
 from restate_node.protocol.partition.value_table import KEPT_MS
 from restate_node.testing import Cluster
-from restate_node.types.large_values import INLINE_BYTES_MAX
+from restate_node.types.execution.large_values import INLINE_BYTES_MAX
 from tests.testing.applications import app
 
 VALUE = "v" * INLINE_BYTES_MAX

@@ -11,7 +11,7 @@ import pytest
 import restate as sdk
 
 from restate_node.protocol.cluster_format import FormatNow
-from restate_node.roles.worker import schedules as at_leader
+from restate_node.roles.worker.leader import schedules as at_leader
 from restate_node.testing import Cluster
 from restate_node.testing.errors import NotFound, NotPossible
 from tests.testing.applications import app

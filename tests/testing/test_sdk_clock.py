@@ -7,7 +7,7 @@ import time
 import pytest
 
 from restate_node.testing.sdk_clock import STEP_MS, FrameShift
-from restate_node.types.journal import MessageType
+from restate_node.types.execution.journal import MessageType
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_frames import FrameDecoder, encode_frame
 

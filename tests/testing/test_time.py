@@ -9,7 +9,7 @@ import pytest
 import restate as sdk
 from restate.retry_policy import InvocationRetryPolicy
 
-from restate_node.roles.worker import timers
+from restate_node.roles.worker.leader import timers
 from restate_node.testing import Cluster, cluster, run
 from tests.testing.applications import DAYS_30, Seen, app, counter, greeter
 

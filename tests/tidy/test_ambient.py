@@ -14,16 +14,16 @@ TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to
 TASK_EXCEPTIONS = {
     "restate_node/runtime/tasks.py": "the task center itself",
     "restate_node/runtime/real/hypercorn_connections.py": "one task per connection, owned by it",
-    "restate_node/runtime/real/listener.py": "the opening of a connection, owned by its listener",
-    "restate_node/runtime/real/http1_connection.py": "a task per request, owned by the connection",
+    "restate_node/runtime/real/sockets/listener.py": "the opening of a connection, owned by it",
+    "restate_node/runtime/real/http/http1_connection.py": "a task per request, owned by it",
     "restate_node/runtime/real/threads.py": "a turn of a thread, which its caller waits for",
-    "restate_node/runtime/real/rocksdb.py": "a thread for what blocks; close must not be cut short",
+    "restate_node/runtime/real/rocksdb/store.py": "a thread for what blocks, and for close",
     "restate_node/runtime/simulated/loop.py": "the event loop itself",
     "restate_node/runtime/simulated/services.py": "a simulated service runs outside of all nodes",
     "restate_node/bifrost/reader.py": "two waits raced in one function that ends both",
     "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
-    "restate_node/ctl/connection.py": "a command asks all nodes at once and ends with the answers",
+    "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",
 }
 
 AMBIENT = re.compile(
@@ -33,9 +33,9 @@ AMBIENT = re.compile(
 )
 AMBIENT_EXCEPTIONS = {
     "restate_node/ctl/command.py": "a program for people: its now is the machine's",
-    "restate_node/ctl/connection.py": "a program for people: it shuffles addresses",
+    "restate_node/ctl/client/connection.py": "a program for people: it shuffles addresses",
     "restate_node/ctl/commands/schedules.py": "a program for people: it draws a ticket",
-    "restate_node/ctl/link.py": "a program for people: it signs calls with the time",
+    "restate_node/ctl/client/link.py": "a program for people: it signs calls with the time",
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",

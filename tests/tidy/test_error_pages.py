@@ -24,11 +24,11 @@ from restate_node.roles.http_ingress.paths import BadPath
 from restate_node.roles.log_server.start import CannotStart
 from restate_node.roles.metadata_server.service import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
-from restate_node.runtime.real.certificates import CertificateError
-from restate_node.runtime.real.front_address import AddressUnusable
 from restate_node.runtime.real.services.identity import IdentityKeyError
+from restate_node.runtime.real.sockets.certificates import CertificateError
+from restate_node.runtime.real.sockets.front_address import AddressUnusable
 from restate_node.types.data_format import NewerFormat
-from restate_node.types.scopes import BadScope
+from restate_node.types.execution.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
 from tests.tidy.sources import ROOT, of_package
 
@@ -38,7 +38,7 @@ CODE: Final = re.compile(r"\b(?:RT|META)[0-9]{4}\b")
 ADMIN: Final = ("restate_node/roles/admin/", "restate_node/protocol/schema_registration.py")
 MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
     ("restate_node/roles/http_ingress/",): (HTTP, (Refused, BadPath)),
-    ("restate_node/types/scopes.py",): (HTTP, (BadScope,)),
+    ("restate_node/types/execution/scopes.py",): (HTTP, (BadScope,)),
     ADMIN: (HTTP, (RequestRefused, RegistrationRefusal, TooManyQueries, QueryFailed)),
     ("restate_node/",): (
         START,

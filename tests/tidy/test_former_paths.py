@@ -1,12 +1,15 @@
-"""Programs written against release 0.1.0 find the modules that they import."""
+"""Programs written against earlier releases find the modules that they import."""
 
 from __future__ import annotations
 
+import logging
 from importlib import import_module
 
 import pytest
 
-from restate_node.former_paths import MOVED, PACKAGE
+from restate_node.former_paths import MOVED, PACKAGE, current_path
+from restate_node.runtime.log_filter import parse_log_filter
+from tests.tidy.sources import everything, imported
 
 
 @pytest.mark.parametrize("former", MOVED)
@@ -41,3 +44,38 @@ def test_former_modules_that_are_packages_now_have_their_names() -> None:
 def test_former_names_stay(former: str, name: str) -> None:
     """Goal: classes that programs use keep their names. Method: look them up as such a program."""
     assert isinstance(getattr(import_module(PACKAGE + former), name), type)
+
+
+@pytest.mark.parametrize(
+    ("package", "name"),
+    [
+        ("types.options", "NodeOptions"),
+        ("types.options", "InvokerOptions"),
+        ("types.options", "DurabilityMode"),
+        ("runtime.real.rocksdb", "RocksStore"),
+        ("roles.admin.controller", "Controller"),
+        ("sim.history", "History"),
+    ],
+)
+def test_a_module_that_became_a_package_keeps_its_names(package: str, name: str) -> None:
+    """Goal: imports from it work as before. Method: look up a class, and an unknown name."""
+    module = import_module(PACKAGE + package)
+    assert isinstance(getattr(module, name), type)
+    assert not hasattr(module, "Unknown")
+
+
+def test_a_log_filter_may_name_a_former_path() -> None:
+    """Goal: configuration files keep their meaning. Method: select a logger by its former name."""
+    selected, _ = parse_log_filter("warn,restate_node.roles.worker.outbox=debug")
+    assert selected.admits("restate_node.roles.worker.leader.outbox", logging.DEBUG)
+
+
+def test_the_project_uses_no_former_path() -> None:
+    """Goal: former paths are for other programs only. Method: read all imports."""
+    used = [
+        f"{source.at(node)} imports {name}"
+        for source in everything()
+        for node, name in imported(source.tree)
+        if any(current_path(path) != path for path in (name, name.rpartition(".")[0]))
+    ]
+    assert used == []

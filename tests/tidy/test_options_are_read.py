@@ -8,12 +8,16 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Annotated, Any
 
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import Table, duration, entries, walk
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import Table, duration, entries, walk
 from tests.tidy.sources import Source, of_package
 from tests.tidy.typed_reads import typed_reads
 
-NO_READERS = ("restate_node/types/option", "restate_node/node/config/", "restate_node/sim/")
+NO_READERS = (
+    "restate_node/types/options/validation.py",
+    "restate_node/node/config/",
+    "restate_node/sim/",
+)
 RESOLUTION = "restate_node/node/config/resolution.py"
 """It derives other options, such as addresses, from those that it reads."""
 

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from restate_node.types.backoff import Backoff
-from restate_node.types.option_choices import RetryKind
-from restate_node.types.retry_options import RetryOptions
+from restate_node.types.options.choices import RetryKind
+from restate_node.types.options.retry import RetryOptions
 
 GROWING = RetryOptions(initial_interval_ms=100, interval_max_ms=1000)
 STEADY = RetryOptions(initial_interval_ms=100, interval_max_ms=1000, kind=RetryKind.FIXED_DELAY)

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
 from restate_node.types.ids import Version
-from restate_node.types.logs import Logs, ProviderConfiguration, ProviderKind
+from restate_node.types.log.chains import Logs, ProviderConfiguration, ProviderKind
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.replication import ReplicationProperty
 
 
 def test_view_and_refusals() -> None:

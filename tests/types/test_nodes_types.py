@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
+from restate_node.types.log.replication import LocationScope
 from restate_node.types.nodes import (
     Node,
     NodeLocation,
@@ -12,7 +13,6 @@ from restate_node.types.nodes import (
     Role,
     StorageState,
 )
-from restate_node.types.replication import LocationScope
 
 
 def member(node_id: int, *roles: Role, generation: int = 1, name: str = "") -> Node:

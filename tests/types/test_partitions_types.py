@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.partitions import (
     PARTITION_KEY_MAX,
     EpochMetadata,
@@ -18,7 +19,6 @@ from restate_node.types.partitions import (
     PlacementPolicy,
     ReplicaSetConfiguration,
 )
-from restate_node.types.replication import ReplicationProperty
 
 TWO = ReplicationProperty.of_nodes(2)
 N1, N2, N3 = (PlainNodeId(i) for i in (1, 2, 3))

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.wire.awakeable_ids import awakeable_id, parse_awakeable_id
 
 INVOCATION = RawInvocationId(bytes(range(24)))

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.types.ids import Version
-from restate_node.types.schema import (
+from restate_node.types.execution.schema import (
     Body,
     Compression,
     ContentPattern,
@@ -23,7 +22,8 @@ from restate_node.types.schema import (
     Schema,
     Service,
 )
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.ids import Version
 from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, Manifest, parse_manifest
 from restate_node.wire.schema import decode_schema, encode_schema
 from restate_node.wire.storage_codec import encode_shape

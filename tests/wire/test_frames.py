@@ -10,8 +10,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.fabric import Hello, Refused, Welcome
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import Hello, Refused, Welcome
 from restate_node.types.metadata import MetadataVersions
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (

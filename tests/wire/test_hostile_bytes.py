@@ -15,7 +15,7 @@ from restate_node.protocol.partition.queue_table import decode_waiting, write_in
 from restate_node.protocol.partition.tables import CorruptTable, StateOwner
 from restate_node.runtime.real.services.http2_client import Http2Client, Http2Violation
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId
+from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId
 from restate_node.types.wal import Envelope, TruncateOutbox
 from restate_node.wire.endpoint_manifest import BadManifest, parse_manifest
 from restate_node.wire.frames import MalformedFrame, decode_frame, decode_handshake

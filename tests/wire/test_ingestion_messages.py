@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.types.ingestion import Defaults, ErrorKind, Record, Start, StreamError
+from restate_node.types.messages.ingestion import Defaults, ErrorKind, Record, Start, StreamError
 from restate_node.wire.ingestion import RequestReader, frame
 from restate_node.wire.pb.ingestion_pb2 import IngestionInvocation, IngestionRequest
 

@@ -11,9 +11,16 @@ from google.protobuf.message import Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocations import Failure, Header, Outcome, Success, id_text, raw_id
-from restate_node.types.journal import (
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import (
+    Failure,
+    Header,
+    Outcome,
+    Success,
+    id_text,
+    raw_id,
+)
+from restate_node.types.execution.journal import (
     CompletionId,
     Entry,
     MessageType,
@@ -23,7 +30,7 @@ from restate_node.types.journal import (
     is_command,
     is_notification,
 )
-from restate_node.types.journal_commands import (
+from restate_node.types.execution.journal_commands import (
     Attach,
     Call,
     ClearAllState,

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from restate_node.types.invocations import Retention, id_text, raw_id
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.invocations import Retention, id_text, raw_id
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.targets import TargetKind
 from restate_node.wire.awakeable_ids import awakeable_id
 from restate_node.wire.journal_texts import STEP_BYTES, Called, LargeText, describe
 from restate_node.wire.pb import service_protocol_pb2 as pb

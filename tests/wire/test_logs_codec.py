@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     InMemorySegment,
     ProviderConfiguration,
@@ -18,8 +18,8 @@ from restate_node.types.logs import (
     ReplicatedSegment,
     SealMarker,
 )
-from restate_node.types.offsets import Lsn
-from restate_node.types.replication import LocationScope, ReplicationProperty
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.wire.logs import (
     decode_chain,
     decode_logs,

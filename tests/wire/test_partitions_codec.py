@@ -16,6 +16,7 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.partitions import (
     EpochMetadata,
@@ -25,7 +26,6 @@ from restate_node.types.partitions import (
     PlacementPolicy,
     ReplicaSetConfiguration,
 )
-from restate_node.types.replication import LocationScope, ReplicationProperty
 from restate_node.wire.partitions import (
     decode_epoch_metadata,
     decode_partition_table,

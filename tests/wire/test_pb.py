@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from google.protobuf.descriptor import FieldDescriptor, FileDescriptor
 
-from restate_node.types.grpc_methods import StreamMethod
+from restate_node.types.messages.grpc_methods import StreamMethod
 from restate_node.wire.pb import (
     cluster_ctrl_pb2,
     cluster_pb2,

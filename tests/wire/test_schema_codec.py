@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.types.options import OnAttemptsExhausted
-from restate_node.types.schema import (
+from restate_node.types.execution.schema import (
     Body,
     Compression,
     ContentPattern,
@@ -18,8 +17,9 @@ from restate_node.types.schema import (
     NoBody,
     ProtocolMode,
 )
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.steps import WEIGHT_PER_STEP
-from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.wire.schema import (
     decode_schema,
     decode_schema_in_steps,

@@ -9,15 +9,21 @@ from google.protobuf.message import Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restate_node.types.attempts import (
+from restate_node.types.execution.attempts import (
     AttemptFailure,
     ErrorCode,
     FailureBehavior,
     MalformedMessage,
     SessionBegin,
 )
-from restate_node.types.invocations import Failure, Success, id_text, raw_id
-from restate_node.types.journal import AwaitPoint, Combinator, Entry, MessageType, SignalIndex
+from restate_node.types.execution.invocations import Failure, Success, id_text, raw_id
+from restate_node.types.execution.journal import (
+    AwaitPoint,
+    Combinator,
+    Entry,
+    MessageType,
+    SignalIndex,
+)
 from restate_node.wire import journal_codec, service_control
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_control import state_entry

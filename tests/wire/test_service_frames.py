@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restate_node.types.attempts import MalformedMessage, MessageTooLarge, ServiceFrame
+from restate_node.types.execution.attempts import MalformedMessage, MessageTooLarge, ServiceFrame
 from restate_node.wire.service_frames import (
     REQUESTED_ACK,
     FrameDecoder,

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 from google.protobuf.message import Message
 
-from restate_node.types.journal import MessageType as T
-from restate_node.types.large_values import (
+from restate_node.types.execution.journal import MessageType as T
+from restate_node.types.execution.large_values import (
     MARK,
     LargeValue,
     Piece,

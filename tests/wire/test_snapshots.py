@@ -11,7 +11,7 @@ import pytest
 
 from restate_node.types.data_format import Format
 from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import KeyRange
 from restate_node.types.snapshots import (
     BucketDestination,

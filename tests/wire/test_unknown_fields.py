@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from restate_node.protocol.log.chain import AddLog, apply_edits
+from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -22,10 +23,9 @@ from restate_node.types.ids import (
     Version,
     loglet_id,
 )
-from restate_node.types.logs import Logs, ReplicatedSegment
+from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.nodes import NodesConfiguration, WorkerState
 from restate_node.types.partitions import EpochMetadata, PartitionTable
-from restate_node.types.schema import Schema
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import (

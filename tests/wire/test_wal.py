@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from restate_node.types.data_format import Format
+from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -15,7 +16,6 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
-from restate_node.types.invocations import RawInvocationId
 from restate_node.types.partitions import KeyRange
 from restate_node.types.wal import (
     AnnouncedReplicas,

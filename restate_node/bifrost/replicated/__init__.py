@@ -1,0 +1,1 @@
+"""The loglet whose records are on several log servers: its sequencer, reads, seals and repairs."""

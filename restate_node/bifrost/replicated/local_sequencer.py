@@ -21,10 +21,10 @@ from restate_node.bifrost.loglet import AppendResult, OnAppended
 from restate_node.bifrost.replicated.group_store import GroupStore, SequencerContext
 from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions, StoreGroup
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log_messages import AppendStatus, Release
-from restate_node.types.logs import ReplicatedParams
-from restate_node.types.offsets import LogletTail, TailState
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.chains import ReplicatedParams
+from restate_node.types.log.offsets import LogletTail, TailState
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.log import AppendStatus, Release
 
 RELEASE_AFTER_S: Final = 0.005
 

@@ -30,7 +30,6 @@ from restate_node.protocol.log.loglet_runs import Span, joined, part, span
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import (
     GenerationalNodeId,
     PlainNodeId,
@@ -38,7 +37,10 @@ from restate_node.types.ids import (
     loglet_segment,
     loglet_text,
 )
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.log import (
     Append,
     Appended,
     AppendStatus,
@@ -50,8 +52,6 @@ from restate_node.types.log_messages import (
     Status,
     WaitForTail,
 )
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
-from restate_node.types.records import RecordBatch
 
 APPEND_TIMEOUT_S: Final = 10.0
 SEQUENCER_TIMEOUT_S: Final = 0.5

@@ -12,7 +12,7 @@ from random import Random
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.logs import ReplicatedParams
+from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.nodes import StorageState
 
 

@@ -32,9 +32,10 @@ from restate_node.protocol.log.server_repair import (
     WindowVerdict,
     judge_window,
 )
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId, loglet_text, plain_text
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, to_lsn
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.log import (
     Checksums,
     GetChecksums,
     GetLogletInfo,
@@ -47,7 +48,6 @@ from restate_node.types.log_messages import (
     StoredRun,
 )
 from restate_node.types.nodes import NodesConfiguration
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, to_lsn
 
 ANSWER_TIMEOUT_S: Final = 3.0
 PAUSE_S: Final = 0.5

@@ -51,9 +51,10 @@ from restate_node.protocol.log.tail import (
     Undecided,
     WaitFor,
 )
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import PlainNodeId, loglet_text
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.log import (
     Digest,
     DigestEntry,
     GetDigest,
@@ -69,7 +70,6 @@ from restate_node.types.log_messages import (
     Trimmed,
     WaitForTail,
 )
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
 
 logger = structlog.get_logger(__name__)
 

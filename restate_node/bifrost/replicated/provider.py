@@ -25,7 +25,6 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.types.fabric import Peer
 from restate_node.types.ids import (
     LogId,
     LogletId,
@@ -34,16 +33,17 @@ from restate_node.types.ids import (
     loglet_log,
     loglet_segment,
 )
-from restate_node.types.log_messages import (
+from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.records import RecordBatch, check
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.log import (
     Append,
     Appended,
     AppendStatus,
     GetSequencerState,
     SequencerState,
 )
-from restate_node.types.logs import ReplicatedParams, ReplicatedSegment
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset
-from restate_node.types.records import RecordBatch, check
 
 _NOWHERE = LogletOffset(0)
 LOGLETS_IN_MEMORY_MAX: Final = 8192

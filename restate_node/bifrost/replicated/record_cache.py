@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from restate_node.types.ids import LogletId
-from restate_node.types.log_messages import StoredRun
-from restate_node.types.offsets import LogletOffset
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.messages.log import StoredRun
 
 RUN_OVERHEAD_BYTES: Final = 200
 """Memory of a run in addition to its body. Without it, a million tiny runs would count as almost

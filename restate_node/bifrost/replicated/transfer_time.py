@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.fabric.fabric import Fabric
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log_messages import GetRecords, Records
-from restate_node.types.records import RECORD_BYTES_MAX
+from restate_node.types.log.records import RECORD_BYTES_MAX
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.log import GetRecords, Records
 
 SLOW_BYTES_PER_S: Final = 8 * 1024 * 1024
 

@@ -10,7 +10,7 @@ import typer
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.completion import Shell, completion_script, shell_of
 from restate_node.ctl.errors import UsageError
-from restate_node.ctl.render import Report
+from restate_node.ctl.output.render import Report
 
 app = noun("Completion of commands in shells.")
 

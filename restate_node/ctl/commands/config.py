@@ -21,20 +21,20 @@ from restate_node.ctl.arguments import (
     PartitionReplication,
     Replication,
 )
+from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.configuration_edit import (
+from restate_node.ctl.edits.configuration import (
     PROVIDERS,
     Wanted,
     difference,
     edited,
     parse_replication,
 )
-from restate_node.ctl.configuration_rows import configuration_document, configuration_lines
-from restate_node.ctl.connection import CallsFailed
+from restate_node.ctl.edits.metadata_store import MAYBE_WRITTEN
 from restate_node.ctl.errors import CtlError, UsageError
-from restate_node.ctl.metadata_store import MAYBE_WRITTEN
-from restate_node.ctl.plan_rows import LOG_PLANS, PARTITION_PLANS, plan_blocks
-from restate_node.ctl.render import Block, Json, Report
+from restate_node.ctl.output.configuration_rows import configuration_document, configuration_lines
+from restate_node.ctl.output.plan_rows import LOG_PLANS, PARTITION_PLANS, plan_blocks
+from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import SetClusterConfigurationRequest
 from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration

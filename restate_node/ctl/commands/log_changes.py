@@ -15,11 +15,11 @@ import typer
 from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
 from restate_node.ctl.command import Session, command
 from restate_node.ctl.commands.logs import app
-from restate_node.ctl.configuration_edit import parse_replication
+from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.id_ranges import checked_ids, known_ids
 from restate_node.ctl.node_lists import known_nodes, parse_node, parse_nodes
-from restate_node.ctl.render import Json, Report, draft_report
+from restate_node.ctl.output.render import Json, Report, draft_report
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -28,10 +28,16 @@ from restate_node.types.ids import (
     loglet_id,
     loglet_text,
 )
-from restate_node.types.logs import Chain, Logs, ProviderKind, ReplicatedParams, ReplicatedSegment
-from restate_node.types.offsets import OLDEST_LSN
+from restate_node.types.log.chains import (
+    Chain,
+    Logs,
+    ProviderKind,
+    ReplicatedParams,
+    ReplicatedSegment,
+)
+from restate_node.types.log.offsets import OLDEST_LSN
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.partitions import PARTITIONS_MAX
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.logs import decode_replicated_params, encode_logs
 from restate_node.wire.pb.cluster_ctrl_pb2 import (
     ChainExtension,

@@ -15,13 +15,13 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import DryRun
-from restate_node.ctl.columns import Column, Columns
 from restate_node.ctl.command import Session, command
 from restate_node.ctl.commands.replicated_loglet import app
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
-from restate_node.ctl.progress import ProgressBar, bar_line
-from restate_node.ctl.render import Block, Json, Report
+from restate_node.ctl.output.columns import Column, Columns
+from restate_node.ctl.output.progress import ProgressBar, bar_line
+from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.types.ids import LogletId, PlainNodeId, loglet_text, plain_text
 from restate_node.types.nodes import Node, Role, StorageState
 from restate_node.wire.pb.methods import OperatorSvc

@@ -9,15 +9,21 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import Ranges, RangesOrAll
-from restate_node.ctl.chain_rows import LOGS, SEGMENTS, Place, provider_document, provider_lines
-from restate_node.ctl.columns import Column, Columns, Reply, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.id_ranges import checked_ids, known_ids, unknown_text
-from restate_node.ctl.render import Block, Cell, Json, Report, Style
-from restate_node.ctl.times import TimeStyle
+from restate_node.ctl.output.chain_rows import (
+    LOGS,
+    SEGMENTS,
+    Place,
+    provider_document,
+    provider_lines,
+)
+from restate_node.ctl.output.columns import Column, Columns, Reply, via
+from restate_node.ctl.output.render import Block, Cell, Json, Report, Style
+from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import LogId
-from restate_node.types.logs import Logs, Segment
+from restate_node.types.log.chains import Logs, Segment
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import (
     DescribeLogRequest,

@@ -15,14 +15,14 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.columns import Column, Columns
+from restate_node.ctl.client.connection import Cluster, failures_text
+from restate_node.ctl.client.link import Link
 from restate_node.ctl.command import Session, command
 from restate_node.ctl.commands.metadata_server import app
-from restate_node.ctl.connection import Cluster, failures_text
 from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.ctl.link import Link
 from restate_node.ctl.node_lists import parse_node
-from restate_node.ctl.render import Block, Json, Report
+from restate_node.ctl.output.columns import Column, Columns
+from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import (

@@ -9,13 +9,13 @@ from functools import partial
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import Nodes
-from restate_node.ctl.columns import Column, Columns, Reply, via
+from restate_node.ctl.client.connection import Cluster, failures_text
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.commands.nodes import status_text
-from restate_node.ctl.connection import Cluster, failures_text
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
-from restate_node.ctl.render import Cell, Json, Report, Style, size_text
+from restate_node.ctl.output.columns import Column, Columns, Reply, via
+from restate_node.ctl.output.render import Cell, Json, Report, Style, size_text
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus

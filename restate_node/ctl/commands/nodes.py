@@ -10,19 +10,19 @@ import typer
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
-from restate_node.ctl.columns import ABSENT, Column, Columns, successes, via
+from restate_node.ctl.client.connection import Answer
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.connection import Answer
-from restate_node.ctl.errors import CtlError, NotProvisioned
-from restate_node.ctl.node_lists import parse_nodes
-from restate_node.ctl.node_states import (
+from restate_node.ctl.edits.node_states import (
     remove_nodes,
     set_storage_states,
     set_worker_states,
     storage_cell,
 )
-from restate_node.ctl.render import Block, Cell, CellLike, Json, Report, Style, notes
-from restate_node.ctl.times import rough
+from restate_node.ctl.errors import CtlError, NotProvisioned
+from restate_node.ctl.node_lists import parse_nodes
+from restate_node.ctl.output.columns import ABSENT, Column, Columns, successes, via
+from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, notes
+from restate_node.ctl.output.times import rough
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.nodes import Node, NodesConfiguration, Role, WorkerState
 from restate_node.wire.pb.common_pb2 import (

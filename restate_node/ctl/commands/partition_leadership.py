@@ -9,13 +9,13 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import FreezeReason, Ranges, RangesOrAll
-from restate_node.ctl.columns import ABSENT, Column, Columns, via
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.commands.partitions import processors
-from restate_node.ctl.epoch_edits import UNPLACED, Epoch, change_epochs, epochs_report, read_epochs
+from restate_node.ctl.edits.epochs import UNPLACED, Epoch, change_epochs, epochs_report, read_epochs
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
-from restate_node.ctl.render import Report
+from restate_node.ctl.output.columns import ABSENT, Column, Columns, via
+from restate_node.ctl.output.render import Report
 from restate_node.types.ids import nodes_text, plain_text
 from restate_node.types.nodes import Role
 from restate_node.types.partitions import EpochMetadata, LeaderAffinity, NodeAffinity

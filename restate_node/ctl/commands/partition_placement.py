@@ -8,9 +8,8 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import FreezeReason, OnePartition, Ranges, RangesOrAll
-from restate_node.ctl.columns import Column, Columns, bracketed, via
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.epoch_edits import (
+from restate_node.ctl.edits.epochs import (
     UNPLACED,
     Epoch,
     change_epochs,
@@ -20,13 +19,14 @@ from restate_node.ctl.epoch_edits import (
     read_epochs,
     tell_controller,
 )
-from restate_node.ctl.metadata_store import edit, epoch_metadata
+from restate_node.ctl.edits.metadata_store import edit, epoch_metadata
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
-from restate_node.ctl.render import Json, Report
+from restate_node.ctl.output.columns import Column, Columns, bracketed, via
+from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import Version, plain_text
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
 from restate_node.types.partitions import EpochMetadata, PlacementPolicy, ReplicaSetConfiguration
-from restate_node.types.replication import ReplicationProperty
 
 app = noun("On which nodes partitions run, and whether that may change.")
 

@@ -10,13 +10,13 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import DraftVersion, Pretty
-from restate_node.ctl.columns import ABSENT, Column, Columns, via
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.render import Cell, Json, Report, Style, draft_report
-from restate_node.ctl.times import TimeStyle
+from restate_node.ctl.output.columns import ABSENT, Column, Columns, via
+from restate_node.ctl.output.render import Cell, Json, Report, Style, draft_report
+from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import Version
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.partitions import PARTITIONS_MAX, PartitionTable
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.partitions import encode_partition_table
 from restate_node.wire.pb import cluster_pb2
 from restate_node.wire.pb.cluster_pb2 import (

@@ -22,18 +22,18 @@ from restate_node.ctl.arguments import (
     PartitionReplication,
     Replication,
 )
+from restate_node.ctl.client.connection import failures_text
+from restate_node.ctl.client.link import Link
 from restate_node.ctl.command import Session, command, single
-from restate_node.ctl.configuration_edit import parse_replication
-from restate_node.ctl.configuration_rows import (
+from restate_node.ctl.edits.configuration import parse_replication
+from restate_node.ctl.errors import CallFailed, CtlError, UsageError
+from restate_node.ctl.output.configuration_rows import (
     configuration_document,
     configuration_lines,
     log_replication,
     partition_replication,
 )
-from restate_node.ctl.connection import failures_text
-from restate_node.ctl.errors import CallFailed, CtlError, UsageError
-from restate_node.ctl.link import Link
-from restate_node.ctl.render import Json, Report
+from restate_node.ctl.output.render import Json, Report
 from restate_node.wire.pb.cluster_pb2 import ReplicationProperty as ReplicationMessage
 from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import (

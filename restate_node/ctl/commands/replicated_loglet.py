@@ -8,10 +8,12 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
-from restate_node.ctl.columns import Column, Columns, successes
 from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.edits.node_states import set_storage_states, storage_cell
 from restate_node.ctl.errors import parsing
-from restate_node.ctl.loglet_rows import (
+from restate_node.ctl.node_lists import known_nodes, parse_nodes
+from restate_node.ctl.output.columns import Column, Columns, successes
+from restate_node.ctl.output.loglet_rows import (
     SERVERS,
     Found,
     Infos,
@@ -26,11 +28,9 @@ from restate_node.ctl.loglet_rows import (
     run_documents,
     runs_of,
 )
-from restate_node.ctl.node_lists import known_nodes, parse_nodes
-from restate_node.ctl.node_states import set_storage_states, storage_cell
-from restate_node.ctl.render import Json, Report
+from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import PlainNodeId, parse_loglet_id, plain_text
-from restate_node.types.logs import Logs, ReplicatedSegment
+from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.pb.log_server_common_pb2 import LogletInfo
 from restate_node.wire.pb.log_server_pb2 import GetDigestRequest, GetLogletInfoRequest

@@ -9,16 +9,16 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 import typer
 
-from restate_node.ctl.columns import Column, Columns, Moment, via
+from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.connection import CallsFailed
 from restate_node.ctl.errors import CtlError, UsageError
-from restate_node.ctl.render import Report
+from restate_node.ctl.output.columns import Column, Columns, Moment, via
+from restate_node.ctl.output.render import Report
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.grpc_methods import Request, UnaryMethod
+from restate_node.types.execution.schedule_documents import SchedulePage, ScheduleRun, ScheduleView
+from restate_node.types.execution.schedules import TICKET_BITS, CatchUp, Overlap, unix_ms_of
+from restate_node.types.messages.grpc_methods import Request, UnaryMethod
 from restate_node.types.nodes import Role
-from restate_node.types.schedule_documents import SchedulePage, ScheduleRun, ScheduleView
-from restate_node.types.schedules import TICKET_BITS, CatchUp, Overlap, unix_ms_of
 from restate_node.wire.pb.methods import SchedulesSvc
 from restate_node.wire.pb.schedules_pb2 import Document, Named
 

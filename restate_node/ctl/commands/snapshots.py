@@ -13,13 +13,13 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import LSN_MAX, RangesOrAll
+from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.connection import CallsFailed
-from restate_node.ctl.epoch_edits import chosen_partitions
+from restate_node.ctl.edits.epochs import chosen_partitions
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.progress import Progress
-from restate_node.ctl.render import Json, Report
-from restate_node.ctl.snapshot_rows import (
+from restate_node.ctl.output.progress import Progress
+from restate_node.ctl.output.render import Json, Report
+from restate_node.ctl.output.snapshot_rows import (
     KEPT,
     VERIFIED,
     Listing,

@@ -12,7 +12,7 @@ import typer
 
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.render import Block, Report
+from restate_node.ctl.output.render import Block, Report
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from restate_node.wire.pb.methods import ClusterCtrlSvc
@@ -42,7 +42,9 @@ async def sql(
       [{column: value, …}]: an object per row, without columns that are null
     """
     try:
-        from restate_node.ctl.sql_rows import read_answer  # pyarrow: no other command needs it
+        from restate_node.ctl.output.sql_rows import (
+            read_answer,  # pyarrow: no other command needs it
+        )
     except ModuleNotFoundError:
         raise CtlError(
             "the answer cannot be read without pyarrow: run pip install 'restate-node[sql]'"

@@ -18,10 +18,10 @@ from restate_node.ctl.commands.nodes import (
     unprovisioned_report,
 )
 from restate_node.ctl.errors import CtlError, NotProvisioned
-from restate_node.ctl.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
-from restate_node.ctl.times import compact
+from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
+from restate_node.ctl.output.times import compact
 from restate_node.types.ids import PlainNodeId, plain_text
-from restate_node.types.logs import Logs, ReplicatedSegment
+from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 from restate_node.wire.pb.cluster_pb2 import AliveNode, ClusterState, NodeState, RunMode
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus

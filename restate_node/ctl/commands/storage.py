@@ -11,7 +11,7 @@ import typer
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes, parse_nodes
-from restate_node.ctl.render import Cell, CellLike, Json, Report, Style, Table
+from restate_node.ctl.output.render import Cell, CellLike, Json, Report, Style, Table
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import (

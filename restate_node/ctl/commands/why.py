@@ -14,14 +14,14 @@ from typing import Annotated, Literal
 import typer
 
 from restate_node.ctl.arguments import OneLog, OnePartition
-from restate_node.ctl.columns import Column, Columns, Moment, successes, via
+from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.connection import CallsFailed
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.id_ranges import known_ids
-from restate_node.ctl.plan_rows import CHANGES, Plan
-from restate_node.ctl.render import Json, Report
-from restate_node.ctl.times import TimeStyle
+from restate_node.ctl.output.columns import Column, Columns, Moment, successes, via
+from restate_node.ctl.output.plan_rows import CHANGES, Plan
+from restate_node.ctl.output.render import Json, Report
+from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import plain_text
 from restate_node.types.nodes import Role
 from restate_node.types.textual_ids import InvocationId

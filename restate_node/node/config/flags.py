@@ -16,8 +16,8 @@ from typing import Any, NoReturn
 from restate_node import version_line
 from restate_node.node.config.errors import CommandLineError
 from restate_node.node.config.restate_keys import renamed
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import walk
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import walk
 
 OVERRIDES = (
     "node-name",

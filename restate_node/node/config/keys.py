@@ -12,8 +12,8 @@ from functools import cache
 from typing import Any, cast
 
 from restate_node.node.config.restate_keys import FORMER_TABLES, RENAMED
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import walk
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import walk
 
 
 def kebab(written: str) -> str:

@@ -38,9 +38,8 @@ from restate_node.node.config.unused_keys import unused
 from restate_node.node.config.values import parse
 from restate_node.node.config.variables import CONFIG_VARIABLE, variables
 from restate_node.types.nodes import Role
-from restate_node.types.option_rules import validate
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import (
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import (
     HIDDEN,
     Entry,
     Setting,
@@ -49,6 +48,7 @@ from restate_node.types.settings import (
     walk,
     without_secrets,
 )
+from restate_node.types.options.validation import validate
 
 __all__ = ["CommandLineError", "ConfigError", "LoadedConfig", "load_config"]
 

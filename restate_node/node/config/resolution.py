@@ -23,11 +23,13 @@ from typing import Any, TypeVar
 
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.values import join_address, split_address
+from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.nodes import Role
-from restate_node.types.option_choices import RetryKind, TlsMode
-from restate_node.types.options import AdminOptions, IngressOptions, NodeOptions
-from restate_node.types.records import RECORD_BYTES_MAX
-from restate_node.types.settings import Entry, Setting, mapped, walk
+from restate_node.types.options.admin import AdminOptions
+from restate_node.types.options.choices import RetryKind, TlsMode
+from restate_node.types.options.ingress import IngressOptions
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import Entry, Setting, mapped, walk
 
 NAME_CHARACTERS_MAX = 128
 _JOINERS = {0x200C: None, 0x200D: None}

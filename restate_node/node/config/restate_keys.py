@@ -2,7 +2,7 @@
 
 A configuration file for Restate must work here. So every key that Restate reads is one of these:
 
-    an option           it means here what it means there (`types/options.py`)
+    an option           it means here what it means there (`types/options/node.py`)
     RENAMED             an older name that Restate still reads, or one in another place
     RETIRED             an older name that only former releases read; loses against today's name
     UNUSED              it tunes something that works differently here; one line in the log says why

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from restate_node.node.config.values import render
-from restate_node.types.options import NodeOptions
-from restate_node.types.settings import Entry, Kind, Setting, Table, entries
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import Entry, Kind, Setting, Table, entries
 
 _EXAMPLE_UNIT = {
     Kind.DURATION: "duration, such as 250ms, 5s or 10m",

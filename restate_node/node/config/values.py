@@ -26,9 +26,9 @@ from urllib.parse import urlsplit
 
 from restate_node.node.config.variables import structured
 from restate_node.types.durations import parse_duration_ms
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation
-from restate_node.types.replication import ReplicationProperty
-from restate_node.types.settings import HIDDEN, Kind, Setting
+from restate_node.types.options.settings import HIDDEN, Kind, Setting
 
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _UNIT_WORDS = {

@@ -27,12 +27,12 @@ from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.fabric import Peer
-from restate_node.types.gossip import Leadership
+from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
-from restate_node.types.options import NodeOptions
-from restate_node.types.process_messages import UpdateView, ViewUpdated
-from restate_node.types.schema import HandlerDefaults
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.processes import UpdateView, ViewUpdated
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.steps import Steps
 
 VIEW_AGE_S_MAX: Final = 10.0

@@ -10,8 +10,8 @@ from typing import Final
 from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.summary import Distribution, Summary
 from restate_node.types import metrics
+from restate_node.types.messages.processes import Measurements, SeriesName
 from restate_node.types.metric import Metric, MetricKind, Series
-from restate_node.types.process_messages import Measurements, SeriesName
 
 _METRICS: Final = {metric.name: metric for topic in metrics.TOPICS for metric in topic.metrics}
 

@@ -12,8 +12,8 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tracing import Tracer
-from restate_node.types.options import NodeOptions
-from restate_node.types.schema import HandlerDefaults
+from restate_node.types.execution.schema import HandlerDefaults
+from restate_node.types.options.node import NodeOptions
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,14 +24,14 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
-from restate_node.runtime.real.certificates import CertificateError
 from restate_node.runtime.real.clock import RealClock
-from restate_node.runtime.real.http_server import PortSharing
+from restate_node.runtime.real.http.server import PortSharing
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.real.processes import PARENT_ADDRESS, STOP_TIMEOUT_S, Inheritance
+from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.terminal import print_any_text
-from restate_node.types.options import NodeOptions
+from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger(__name__)
 

@@ -14,15 +14,15 @@ from restate_node.roles.http_ingress.ingestion import IngestionContext, Ingestio
 from restate_node.roles.http_ingress.request_spans import RequestSpans
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.runtime.meters import Readings
-from restate_node.runtime.real.front_address import ListenAddress
-from restate_node.runtime.real.http_server import (
+from restate_node.runtime.real.host.open_files import open_files_max
+from restate_node.runtime.real.http.server import (
     HttpServer,
     HttpServerOptions,
     PortSharing,
     options_within,
 )
-from restate_node.runtime.real.open_files import open_files_max
-from restate_node.runtime.real.tls import TlsPort
+from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import TlsPort
 from restate_node.types import metrics
 
 RECORD_OVERHEAD_BYTES: Final = 256 * 1024

@@ -27,9 +27,9 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
-from restate_node.types.fabric import RpcFailure
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.processes import UpdateView, ViewUpdated
 from restate_node.types.metadata import MetadataKind, MetadataVersions
-from restate_node.types.process_messages import UpdateView, ViewUpdated
 
 logger = structlog.get_logger(__name__)
 

@@ -36,9 +36,9 @@ from restate_node.protocol.gossip.effects import Ask, Effect, LeadersChanged, Se
 from restate_node.protocol.gossip.leaders import LeaderTable
 from restate_node.protocol.gossip.peer import JudgingRules, PeerRecord
 from restate_node.protocol.gossip.time import PatientTime
-from restate_node.types.gossip import Beat, Gossip, Leadership, NodeLiveness, Phase
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
-from restate_node.types.options import GossipOptions
+from restate_node.types.messages.gossip import Beat, Gossip, Leadership, NodeLiveness, Phase
+from restate_node.types.options.gossip import GossipOptions
 
 ASK_EVERY_TICKS: Final = 5
 """A peer that has not been heard is asked this often, until it is heard or dead."""

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from restate_node.types.gossip import Gossip, Leadership, NodeLiveness
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.messages.gossip import Gossip, Leadership, NodeLiveness
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,8 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
-from restate_node.types.gossip import Leadership
 from restate_node.types.ids import PartitionId
+from restate_node.types.messages.gossip import Leadership
 
 LEADERSHIPS_PER_MESSAGE_MAX: Final = 512
 PARTITIONS_KNOWN_MAX: Final = 65_536

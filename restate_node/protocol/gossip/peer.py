@@ -30,8 +30,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node.types.gossip import Beat, NodeLiveness, Phase
 from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.gossip import Beat, NodeLiveness, Phase
 
 BUSY_FACTOR: Final = 3
 """A node whose connection is open may be silent for so many times the usual limit."""

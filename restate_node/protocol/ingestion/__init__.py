@@ -1,0 +1,1 @@
+"""The decisions of an ingestion stream. `roles.http_ingress.ingestion` drives them."""

@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 
 import xxhash
 
-from restate_node.types.ingestion import Defaults, ErrorKind, Record, StreamError
-from restate_node.types.invocations import Header, Invocation, Retention, raw_id
+from restate_node.types.execution.invocations import Header, Invocation, Retention, raw_id
+from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
+from restate_node.types.execution.scopes import parse_limit_key, parse_scope
+from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.messages.ingestion import Defaults, ErrorKind, Record, StreamError
 from restate_node.types.partition_keys import SERVICE_BUCKETS
-from restate_node.types.schema import HandlerDefaults, ResolvedHandler, Schema
-from restate_node.types.scopes import parse_limit_key, parse_scope
-from restate_node.types.targets import Target, TargetKind
 
 OFFSETS_PER_BUCKET: Final = 256
 """Neighbouring records without a key go to one partition, which makes batches larger. This number

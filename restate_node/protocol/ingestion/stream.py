@@ -23,8 +23,10 @@ from itertools import groupby
 from typing import Final, assert_never
 
 from restate_node.protocol.ingestion.calls import CallFactory
+from restate_node.types.execution.invocations import Invocation, partition_key_of_id
+from restate_node.types.execution.scopes import BadScope
 from restate_node.types.ids import PartitionId
-from restate_node.types.ingestion import (
+from restate_node.types.messages.ingestion import (
     FIRST_WINDOW_BYTES,
     Acknowledgement,
     Defaults,
@@ -36,9 +38,7 @@ from restate_node.types.ingestion import (
     Start,
     StreamError,
 )
-from restate_node.types.invocations import Invocation, partition_key_of_id
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.scopes import BadScope
 from restate_node.types.textual_ids import digest_of
 from restate_node.types.wal import PRODUCER_ID_BYTES
 

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import TypeAlias
 
-from restate_node.types.journal import (
+from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
     AwaitPoint,
     Combinator,

@@ -17,8 +17,8 @@ from collections.abc import Container, Iterable
 from typing import Protocol
 
 from restate_node.protocol.invocation.awaiting import notifications
-from restate_node.types.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
-from restate_node.types.journal import AwaitPoint, CompletionId, Entry, MessageType, Step
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
+from restate_node.types.execution.journal import AwaitPoint, CompletionId, Entry, MessageType, Step
 
 
 class StepCodec(Protocol):

@@ -20,8 +20,8 @@ from email.utils import parsedate_to_datetime
 from math import log
 from typing import Final, TypeAlias
 
-from restate_node.types.attempts import AttemptFailure, FailureBehavior
-from restate_node.types.options import OnAttemptsExhausted
+from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
+from restate_node.types.options.choices import OnAttemptsExhausted
 
 JITTER_SHARE: Final = 0.3
 """A pause is up to this much longer, which spreads the retries of simultaneous failures."""

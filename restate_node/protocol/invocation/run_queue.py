@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId
 
 OLDEST_SEARCHED_MAX: Final = 256
 """A new leader queues runs by their ids, which are random. This many give a good estimate."""

@@ -26,7 +26,7 @@ import msgspec
 
 from restate_node.protocol.invocation.awaiting import is_hopeless
 from restate_node.protocol.invocation.own_steps import StepCodec, open_step, suspended_too_soon
-from restate_node.types.attempts import (
+from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,
@@ -39,7 +39,13 @@ from restate_node.types.attempts import (
     ServiceFrame,
     SessionBegin,
 )
-from restate_node.types.journal import FIRST_CUSTOM, AwaitPoint, Entry, MessageType, is_command
+from restate_node.types.execution.journal import (
+    FIRST_CUSTOM,
+    AwaitPoint,
+    Entry,
+    MessageType,
+    is_command,
+)
 
 
 class SessionOptions(msgspec.Struct, frozen=True):

@@ -53,7 +53,7 @@ import msgspec
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.spread import NoSpread, SpreadChoice, choose_spread
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log_messages import Status
+from restate_node.types.messages.log import Status
 
 
 class SendStore(msgspec.Struct, frozen=True):

@@ -25,7 +25,7 @@ from types import MappingProxyType
 from typing import TypeAlias, assert_never
 
 from restate_node.types.ids import LogId, SegmentIndex, Version, loglet_id
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     InMemorySegment,
     Logs,
@@ -35,7 +35,7 @@ from restate_node.types.logs import (
     SealMarker,
     Segment,
 )
-from restate_node.types.offsets import OLDEST_LSN, Lsn
+from restate_node.types.log.offsets import OLDEST_LSN, Lsn
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ archived.
 Invariants: the trim point never lies above a durable point in the log, and durable points only
 increase.
 
-Driven by `roles.worker.log_trimmer` on the leader.
+Driven by `roles.worker.leader.log_trimmer` on the leader.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, assert_never
 
-from restate_node.types.offsets import Lsn
-from restate_node.types.options import DurabilityMode
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.options.choices import DurabilityMode
 
 POINTS_MAX: Final = 1024
 """Durable points that wait until they are old enough. If the queue is full, a new point replaces

@@ -20,9 +20,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 import xxhash
 
-from restate_node.types.log_messages import ChecksumRun, DigestEntry, RecordStatus, StoredRun
-from restate_node.types.offsets import LogletOffset
-from restate_node.types.records import RecordBatch, cut, iterate, join
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.log.records import RecordBatch, cut, iterate, join
+from restate_node.types.messages.log import ChecksumRun, DigestEntry, RecordStatus, StoredRun
 
 
 class Span(msgspec.Struct, frozen=True, order=True):

@@ -44,7 +44,8 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.types.ids import GenerationalNodeId, LogletId
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
+from restate_node.types.messages.log import (
     GetRecords,
     LogletHeader,
     LogletInfo,
@@ -53,7 +54,6 @@ from restate_node.types.log_messages import (
     Store,
     TrimLoglet,
 )
-from restate_node.types.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
 
 _NOTHING_TRIMMED = LogletOffset(0)
 

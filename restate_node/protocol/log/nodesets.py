@@ -26,8 +26,8 @@ import xxhash
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import LogId, PlainNodeId
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration
-from restate_node.types.replication import LocationScope, ReplicationProperty
 
 NODESET_SIZE_MAX = 128
 """Maximum number of members."""

@@ -12,7 +12,7 @@ the server that is being drained. The new nodeset always satisfies the replicati
 otherwise nothing changes.
 
 A log that an operator has sealed stays sealed until the next append. A log that readers have closed
-because it had no writer (`types.logs.CLOSED_FOR_READERS`) is reopened as soon as possible.
+because it had no writer (`types.log.chains.CLOSED_FOR_READERS`) is reopened as soon as possible.
 
 Invariant: after a reconfiguration, the next check of the same cluster changes nothing.
 
@@ -28,7 +28,7 @@ from typing import TypeAlias
 from restate_node.protocol.disk_space import disks_blocking_log
 from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, select_nodeset
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, nodes_text, plain_text
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     ProviderConfiguration,
     ProviderKind,
@@ -36,8 +36,8 @@ from restate_node.types.logs import (
     ReplicatedSegment,
     SealMarker,
 )
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodesConfiguration
-from restate_node.types.replication import ReplicationProperty
 
 
 @dataclass(frozen=True, slots=True)

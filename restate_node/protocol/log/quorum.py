@@ -28,8 +28,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import NodeLocation, NodesConfiguration
-from restate_node.types.replication import LocationScope, ReplicationProperty
 
 
 class FMajority(Enum):

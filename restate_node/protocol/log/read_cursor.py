@@ -30,10 +30,16 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.log.loglet_runs import Span, part
-from restate_node.types.log_messages import Records, StoredRun
-from restate_node.types.logs import Chain, InMemorySegment, ReplicatedSegment, SealMarker, Segment
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset, Lsn, to_lsn, to_offset
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.chains import (
+    Chain,
+    InMemorySegment,
+    ReplicatedSegment,
+    SealMarker,
+    Segment,
+)
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, Lsn, to_lsn, to_offset
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.log import Records, StoredRun
 
 LogletSegment: TypeAlias = ReplicatedSegment | InMemorySegment
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
-from restate_node.types.logs import Chain, ProviderConfiguration, ReplicatedSegment
+from restate_node.types.log.chains import Chain, ProviderConfiguration, ReplicatedSegment
 from restate_node.types.nodes import NodesConfiguration
 
 

@@ -4,7 +4,7 @@ less.
 Nodes of format 1 close connections that carry frames above their limit. So records above
 `RECORD_BYTES_MAX_AT_FIRST` are possible only after a rolling upgrade is complete.
 
-Checked where the ingress accepts requests, and by `roles.worker.term` for each record.
+Checked where the ingress accepts requests, and by `roles.worker.leader.term` for each record.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
-from restate_node.types.records import RECORD_BYTES_MAX, RECORD_BYTES_MAX_AT_FIRST
+from restate_node.types.log.records import RECORD_BYTES_MAX, RECORD_BYTES_MAX_AT_FIRST
 
 
 class RecordTooLarge(Exception):

@@ -38,8 +38,8 @@ from typing import TypeAlias
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log_messages import DigestEntry, RecordStatus
-from restate_node.types.offsets import LogletOffset
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.messages.log import DigestEntry, RecordStatus
 
 
 @dataclass(frozen=True, slots=True)

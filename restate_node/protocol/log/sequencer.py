@@ -37,9 +37,9 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from restate_node.types.log_messages import AppendStatus
-from restate_node.types.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
-from restate_node.types.records import RecordBatch, join
+from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.records import RecordBatch, join
+from restate_node.types.messages.log import AppendStatus
 
 Token = TypeVar("Token")
 

@@ -38,10 +38,10 @@ from itertools import groupby
 from typing import Final, TypeAlias
 
 from restate_node.types.ids import LogId, PlainNodeId, SegmentIndex
-from restate_node.types.log_messages import Checksums
-from restate_node.types.logs import Logs, ReplicatedParams, ReplicatedSegment
+from restate_node.types.log.chains import Logs, ReplicatedParams, ReplicatedSegment
+from restate_node.types.log.offsets import LogletOffset, Lsn, to_offset
+from restate_node.types.messages.log import Checksums
 from restate_node.types.nodes import Node, Role, StorageState
-from restate_node.types.offsets import LogletOffset, Lsn, to_offset
 
 SUM_BYTES: Final = 8
 

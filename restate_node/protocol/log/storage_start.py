@@ -23,8 +23,8 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.storage_marker import StorageMarker
 from restate_node.types.nodes import StorageState
-from restate_node.types.storage_marker import StorageMarker
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,8 +86,8 @@ from typing import TypeAlias
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log_messages import LogletHeader, LogletInfo
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
+from restate_node.types.messages.log import LogletHeader, LogletInfo
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.ids import PartitionId
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
 
 

@@ -22,7 +22,7 @@ from restate_node.protocol.partition.tables import (
     successor,
 )
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import Invocation
+from restate_node.types.execution.invocations import Invocation
 
 BACKLOG: Final = b"bp"
 CHUNK: Final = b"bc"

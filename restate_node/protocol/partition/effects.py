@@ -11,13 +11,13 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.types.execution.invocations import Outcome, RawInvocationId
+from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.schedules import ScheduleChanged
+from restate_node.types.execution.targets import Target
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch
-from restate_node.types.invocation_messages import ControlStatus
-from restate_node.types.invocations import Outcome, RawInvocationId
-from restate_node.types.journal import Entry
-from restate_node.types.offsets import Lsn
-from restate_node.types.schedules import ScheduleChanged
-from restate_node.types.targets import Target
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.invocations import ControlStatus
 
 
 class LeaderAnnounced(msgspec.Struct, frozen=True, gc=False):

@@ -26,8 +26,8 @@ import msgspec
 
 from restate_node.protocol.partition.invocation_table import Stage, decode_invocation
 from restate_node.protocol.partition.tables import INDEX, TableReader, successor
-from restate_node.types.invocations import RAW_ID_BYTES, Failure, RawInvocationId
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.invocations import RAW_ID_BYTES, Failure, RawInvocationId
+from restate_node.types.execution.targets import TargetKind
 
 WALK_ROWS: Final = (4, 16, 64)
 """Members read at a time: few of each group at first, since most lists are short."""

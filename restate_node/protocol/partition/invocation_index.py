@@ -58,8 +58,8 @@ from restate_node.protocol.partition.tables import (
     successor,
 )
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import RawInvocationId
-from restate_node.types.offsets import Lsn
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.log.offsets import Lsn
 
 VERSION: Final = 8
 """The version of these rows. An index of another version is rebuilt."""

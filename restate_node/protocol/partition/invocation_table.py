@@ -30,7 +30,7 @@ from restate_node.protocol.partition.tables import (
 )
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.decoding import UNDECODABLE, is_newer
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Caller,
     Origin,
     Outcome,
@@ -38,9 +38,9 @@ from restate_node.types.invocations import (
     Retention,
     id_text,
 )
-from restate_node.types.journal import AwaitPoint
-from restate_node.types.targets import Target
-from restate_node.types.trace_context import InvocationTrace
+from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.targets import Target
+from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.wal import Pinned
 
 INVOCATION: Final = b"iv"
@@ -110,7 +110,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     waiters: tuple[Waiter, ...] = ()
     told: int = 0
     limit_key: str | None = None
-    """Only with a scope in the target (`types.scopes`). Since format 2."""
+    """Only with a scope in the target (`types.execution.scopes`). Since format 2."""
     trace: InvocationTrace | None = None
     """Since format 2. Release 0.1.0 ignores it."""
 

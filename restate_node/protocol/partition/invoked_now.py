@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from restate_node.protocol.partition.invocation_groups import InvokedGroup, Place, Traits, place_of
 from restate_node.protocol.partition.tables import KIND_BYTES
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId
 
 UNREAD_MAX: Final = 256
 """A query never has to decode more rows than this at once."""

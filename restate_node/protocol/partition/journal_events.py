@@ -13,7 +13,7 @@ import msgspec
 from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.journal_table import EventRecord, read_event
 from restate_node.protocol.partition.tables import CorruptTable, TableReader
-from restate_node.types.invocations import RawInvocationId, id_text
+from restate_node.types.execution.invocations import RawInvocationId, id_text
 
 TRANSIENT_ERROR: Final = "TransientError"
 PAUSED: Final = "Paused"

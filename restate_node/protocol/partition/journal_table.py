@@ -16,8 +16,8 @@ from restate_node.protocol.partition.tables import (
     rows_of,
 )
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, id_text
-from restate_node.types.journal import (
+from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, id_text
+from restate_node.types.execution.journal import (
     CompletionId,
     Entry,
     NotificationId,

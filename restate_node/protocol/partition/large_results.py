@@ -21,7 +21,7 @@ from restate_node.protocol.partition.invocation_table import (
     write_invocation,
 )
 from restate_node.protocol.partition.tables import KIND_BYTES, CorruptTable
-from restate_node.types.invocations import RawInvocationId, Success, id_text
+from restate_node.types.execution.invocations import RawInvocationId, Success, id_text
 
 RESULT: Final = b"xr"
 INLINE_BYTES_MAX: Final = 4096

@@ -48,7 +48,7 @@ from restate_node.protocol.partition.queue_table import (
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Caller,
     Failure,
     Origin,
@@ -56,13 +56,8 @@ from restate_node.types.invocations import (
     RawInvocationId,
     partition_key_of_id,
 )
-from restate_node.types.journal import (
-    Entry,
-    MessageType,
-    NotificationId,
-    is_repeatable,
-)
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.journal import Entry, MessageType, NotificationId, is_repeatable
+from restate_node.types.execution.targets import TargetKind
 from restate_node.types.wal import BackingOff, Respond
 
 ANSWER_KEPT_MS = 60_000

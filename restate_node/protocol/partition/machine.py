@@ -23,16 +23,16 @@ from restate_node.protocol.partition.tables import Mutation
 from restate_node.protocol.partition.timer_table import Timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.protocol.partition.value_table import HOLDERS, count_holders
-from restate_node.types.invocations import Header, Outcome
-from restate_node.types.journal import (
+from restate_node.types.execution.invocations import Header, Outcome
+from restate_node.types.execution.journal import (
     Entry,
     MessageType,
     NotificationId,
     SignalIndex,
     SignalName,
 )
-from restate_node.types.journal_commands import Meaning
-from restate_node.types.large_values import MARK
+from restate_node.types.execution.journal_commands import Meaning
+from restate_node.types.execution.large_values import MARK
 from restate_node.types.partitions import Partition
 from restate_node.types.wal import Command
 

@@ -14,7 +14,7 @@ from restate_node.protocol.partition.tables import (
     owner_prefix,
 )
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import Outcome, RawInvocationId
+from restate_node.types.execution.invocations import Outcome, RawInvocationId
 
 PROMISE: Final = b"pr"
 

@@ -28,7 +28,7 @@ from restate_node.protocol.partition.tables import (
     successor,
 )
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId
 
 LOCK: Final = b"lk"
 INBOX: Final = b"ib"

@@ -16,8 +16,8 @@ import msgspec
 
 from restate_node.protocol.partition.tables import CorruptTable, Mutation, TableReader, successor
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import RawInvocationId, raw_id
-from restate_node.types.schedules import SCHEDULES_KEY, ScheduleRecord, ScheduleRecords
+from restate_node.types.execution.invocations import RawInvocationId, raw_id
+from restate_node.types.execution.schedules import SCHEDULES_KEY, ScheduleRecord, ScheduleRecords
 
 SCHEDULE: Final = b"sc"
 SCHEDULE_NAME: Final = b"sn"

@@ -11,9 +11,9 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.partition.tables import Mutation
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.targets import Target
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.targets import Target
 
 SCOPED_KEY: Final = b"sk"
 

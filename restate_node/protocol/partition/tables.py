@@ -60,7 +60,7 @@ from restate_node.protocol.dedup import SELF, Number, Producer, Self
 from restate_node.types.data_format import Format
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.wal import AnnouncedReplicas
 

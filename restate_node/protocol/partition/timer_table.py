@@ -18,7 +18,7 @@ from restate_node.protocol.partition.tables import (
     TableReader,
     successor,
 )
-from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId
+from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId
 
 TIMER: Final = b"ti"
 

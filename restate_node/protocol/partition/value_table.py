@@ -1,4 +1,4 @@
-"""Rows of large values (`types.large_values`), and how long they are kept.
+"""Rows of large values (`types.execution.large_values`), and how long they are kept.
 
     lv | reference                 a value                             ValueRecord
     lp | reference | number u32    a piece of it
@@ -27,9 +27,9 @@ from restate_node.protocol.partition.tables import STATE, CorruptTable, Mutation
 from restate_node.protocol.partition.timer_table import Timer, TimerKind, without_timer
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
 from restate_node.types.ids import PartitionId
-from restate_node.types.invocations import RawInvocationId
-from restate_node.types.large_values import LargeValue, Piece, Reference, reference_in
 
 VALUE: Final = b"lv"
 PIECE: Final = b"lp"

@@ -21,9 +21,9 @@ from restate_node.protocol.schedules.timetable import (
     Zones,
 )
 from restate_node.types.durations import duration_text, parse_duration_ms
-from restate_node.types.invocations import id_text
-from restate_node.types.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
-from restate_node.types.schedules import (
+from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
+from restate_node.types.execution.schedules import (
     Create,
     Overlap,
     Run,
@@ -33,9 +33,9 @@ from restate_node.types.schedules import (
     unix_ms_of,
     utc_of,
 )
-from restate_node.types.schema import ResolvedHandler
-from restate_node.types.scopes import BadScope, parse_limit_key, parse_scope
-from restate_node.types.targets import Target
+from restate_node.types.execution.schema import ResolvedHandler
+from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
+from restate_node.types.execution.targets import Target
 
 BODY_BYTES_MAX: Final = 32 * 1024
 TEXT_CHARACTERS_MAX: Final = 512

@@ -12,9 +12,9 @@ from typing import Final
 import xxhash
 from msgspec.structs import replace
 
-from restate_node.types.invocations import Header, Invocation, RawInvocationId, raw_id
-from restate_node.types.schedules import Run, ScheduleRecord, utc_of
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.invocations import Header, Invocation, RawInvocationId, raw_id
+from restate_node.types.execution.schedules import Run, ScheduleRecord, utc_of
+from restate_node.types.execution.targets import TargetKind
 
 NAME_HEADER: Final = "x-restate-schedule"
 MOMENT_HEADER: Final = "x-restate-schedule-moment"

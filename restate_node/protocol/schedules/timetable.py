@@ -7,7 +7,7 @@
     none                                run only if it is at most `LATE_MS_MAX` late
 
 Nodes may have different time zone data, so replicas never use this module while they apply records.
-The leader does (`roles.worker.schedules`), and writes the result to the log.
+The leader does (`roles.worker.leader.schedules`), and writes the result to the log.
 
 Invariant: each moment and each due time is later than the one before, whatever a zone's clocks do.
 """
@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import xxhash
 
-from restate_node.types.schedules import Moment, Timing, unix_ms_of, utc_of
+from restate_node.types.execution.schedules import Moment, Timing, unix_ms_of, utc_of
 
 LATE_MS_MAX: Final = 10_000
 """A later run counts as missed. A change of leader takes less."""

@@ -24,8 +24,8 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.services import HttpVersion as TransportVersion
 from restate_node.runtime.steps import run_steps
-from restate_node.types.function_arns import is_arn
-from restate_node.types.schema import Deployment, HttpVersion, ProtocolMode
+from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.schema import Deployment, HttpVersion, ProtocolMode
 from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, parse_manifest_in_steps
 
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024

@@ -21,10 +21,10 @@ from restate_node.protocol.cluster_format import cluster_format
 from restate_node.protocol.rule_book import DeleteRule, PutRule, delete_rules, put_rules
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Format
-from restate_node.types.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.execution.rules import PauseQueue, Rule, RuleBook, RulesSynced, SyncRules
+from restate_node.types.messages.processors import Proposed
 from restate_node.types.partitions import Partition
-from restate_node.types.processor_messages import Proposed
-from restate_node.types.rules import PauseQueue, Rule, RuleBook, RulesSynced, SyncRules
 
 logger = structlog.get_logger(__name__)
 

@@ -11,15 +11,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.introspection import SYS_INVOCATION_STATUS, SqlTable
-from restate_node.types.invocation_messages import (
+from restate_node.types.messages.invocations import (
     Control,
     ControlInvocation,
     Controlled,
     ReadRows,
     Rows,
 )
-from restate_node.types.invocations import RawInvocationId, partition_key_of_id, raw_id
 
 _UUID_BITS: Final = 128
 

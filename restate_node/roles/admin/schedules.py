@@ -18,13 +18,13 @@ from restate_node.protocol.schedules.definition import Handlers, creation_of, vi
 from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Format
-from restate_node.types.schedule_documents import (
+from restate_node.types.execution.schedule_documents import (
     NewSchedule,
     SchedulePage,
     ScheduleRun,
     ScheduleView,
 )
-from restate_node.types.schedules import (
+from restate_node.types.execution.schedules import (
     SCHEDULES_KEY,
     TICKET_BITS,
     Change,

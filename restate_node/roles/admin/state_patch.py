@@ -18,10 +18,10 @@ from restate_node.cluster.partition_calls import (
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import FormatNow
 from restate_node.types.data_format import Format
-from restate_node.types.offsets import Lsn
+from restate_node.types.execution.scopes import NOT_UPGRADED
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.processor_messages import PatchState, Proposed
-from restate_node.types.scopes import NOT_UPGRADED
 
 PATIENCE: Final = CallPatience(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.types.invocation_messages import Attached, AttachStatus
-from restate_node.types.invocations import Failure, RawInvocationId, id_text
-from restate_node.types.large_values import LargeValue
+from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.execution.large_values import LargeValue
+from restate_node.types.messages.invocations import Attached, AttachStatus
 
 JSON: Final = b"application/json"
 STATUS_MIN: Final = 400

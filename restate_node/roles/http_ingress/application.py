@@ -65,9 +65,8 @@ from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answ
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
-from restate_node.types.attempts import MalformedMessage
-from restate_node.types.invocation_messages import Attached, AttachStatus, Submitted
-from restate_node.types.invocations import (
+from restate_node.types.execution.attempts import MalformedMessage
+from restate_node.types.execution.invocations import (
     NOT_FOUND,
     WORKFLOW_ALREADY_INVOKED,
     Failure,
@@ -77,11 +76,17 @@ from restate_node.types.invocations import (
     Success,
     id_text,
 )
-from restate_node.types.journal import SignalIndex
-from restate_node.types.large_values import LargeValue
-from restate_node.types.schema import HandlerDefaults, OutputRules, ResolvedHandler, Schema
-from restate_node.types.scopes import NOT_UPGRADED, BadScope
-from restate_node.types.targets import ServiceType
+from restate_node.types.execution.journal import SignalIndex
+from restate_node.types.execution.large_values import LargeValue
+from restate_node.types.execution.schema import (
+    HandlerDefaults,
+    OutputRules,
+    ResolvedHandler,
+    Schema,
+)
+from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope
+from restate_node.types.execution.targets import ServiceType
+from restate_node.types.messages.invocations import Attached, AttachStatus, Submitted
 from restate_node.types.timestamps import moment_text
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal

@@ -8,7 +8,7 @@ the SDK can decode it.
 from __future__ import annotations
 
 from restate_node.roles.http_ingress.answers import Refused
-from restate_node.types.schema import Body, InputRules, NoBody, OutputRules
+from restate_node.types.execution.schema import Body, InputRules, NoBody, OutputRules
 
 
 def check_input(rules: InputRules, content_type: str | None, body: bytes) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from restate_node.roles.http_ingress.requests import ClientLeft, Receive
 from restate_node.runtime.tasks import task_group
-from restate_node.types.grpc_status import StatusCode
+from restate_node.types.messages.grpc_status import StatusCode
 
 Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 

@@ -32,18 +32,18 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Format
-from restate_node.types.grpc_status import StatusCode
-from restate_node.types.ingestion import (
+from restate_node.types.execution.invocations import partition_key_of_id
+from restate_node.types.execution.schema import HandlerDefaults
+from restate_node.types.messages.grpc_status import StatusCode
+from restate_node.types.messages.ingestion import (
     Acknowledgement,
     ErrorKind,
     IngestBatch,
     Ingested,
-    IngestionOptions,
     Start,
     StreamError,
 )
-from restate_node.types.invocations import partition_key_of_id
-from restate_node.types.schema import HandlerDefaults
+from restate_node.types.options.ingress import IngestionOptions
 from restate_node.types.wal import PRODUCER_ID_BYTES
 from restate_node.wire.ingestion import PATH, RequestReader, encode_acknowledgement, encode_error
 

@@ -24,7 +24,7 @@ from restate_node.roles.http_ingress.paths import (
     invocation_of_text,
 )
 from restate_node.types.decoding import UNDECODABLE, utf8_json
-from restate_node.types.scopes import parse_scope
+from restate_node.types.execution.scopes import parse_scope
 
 
 class _Named(msgspec.Struct, tag_field="target", rename="camel"):

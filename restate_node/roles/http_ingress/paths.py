@@ -30,9 +30,9 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.types.invocations import RawInvocationId, parse_id_text
-from restate_node.types.scopes import parse_scope
-from restate_node.types.targets import ServiceType
+from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
+from restate_node.types.execution.scopes import parse_scope
+from restate_node.types.execution.targets import ServiceType
 
 PATH_BYTES_MAX: Final = 64 * 1024
 _CALL_EXPECTED = (

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from restate_node.runtime.tracing import Attributes, Span, Step, Tracer, enter_trace
 from restate_node.types.data_format import Format
-from restate_node.types.invocations import Invocation
-from restate_node.types.trace_context import InvocationTrace, parse_span_context
+from restate_node.types.execution.invocations import Invocation
+from restate_node.types.execution.trace_context import InvocationTrace, parse_span_context
 
 
 @dataclass(frozen=True, slots=True)

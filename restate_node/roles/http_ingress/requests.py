@@ -16,8 +16,8 @@ from restate_node.roles.http_ingress.paths import CallPath
 from restate_node.runtime.asgi_extensions import WHOLE_BODY
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.durations import parse_duration_ms
-from restate_node.types.invocations import Header
-from restate_node.types.scopes import parse_limit_key
+from restate_node.types.execution.invocations import Header
+from restate_node.types.execution.scopes import parse_limit_key
 
 Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 

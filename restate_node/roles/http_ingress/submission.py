@@ -24,7 +24,27 @@ from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.piece_window import PieceWindow
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
-from restate_node.types.invocation_messages import (
+from restate_node.types.execution.invocations import (
+    Header,
+    Invocation,
+    RawInvocationId,
+    Success,
+    partition_key_of_id,
+    raw_id,
+)
+from restate_node.types.execution.journal import Entry, SignalIndex
+from restate_node.types.execution.large_values import (
+    INLINE_BYTES_MAX,
+    PIECE_BYTES,
+    LargeValue,
+    Piece,
+    Reference,
+    new_reference,
+)
+from restate_node.types.execution.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
+from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.log.records import RECORD_BYTES_MAX
+from restate_node.types.messages.invocations import (
     Attached,
     AttachInvocation,
     Controlled,
@@ -37,27 +57,7 @@ from restate_node.types.invocation_messages import (
     SubmitPiece,
     Submitted,
 )
-from restate_node.types.invocations import (
-    Header,
-    Invocation,
-    RawInvocationId,
-    Success,
-    partition_key_of_id,
-    raw_id,
-)
-from restate_node.types.journal import Entry, SignalIndex
-from restate_node.types.large_values import (
-    INLINE_BYTES_MAX,
-    PIECE_BYTES,
-    LargeValue,
-    Piece,
-    Reference,
-    new_reference,
-)
-from restate_node.types.processor_messages import Proposed
-from restate_node.types.records import RECORD_BYTES_MAX
-from restate_node.types.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
-from restate_node.types.targets import Target, TargetKind
+from restate_node.types.messages.processors import Proposed
 from restate_node.wire import journal_codec
 
 MEMORY_TIMEOUT_S: Final = 60.0

@@ -12,11 +12,11 @@ from contextlib import AbstractContextManager
 from restate_node.roles.log_server.log_store import CorruptStore
 from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.ports import StoreError
-from restate_node.types.fabric import RpcFailure
-from restate_node.types.grpc_status import StatusCode, as_status
 from restate_node.types.ids import LogletId
-from restate_node.types.log_messages import DigestEntry, GetDigest, LogletHeader
-from restate_node.types.offsets import OFFSET_MAX, LogletOffset
+from restate_node.types.log.offsets import OFFSET_MAX, LogletOffset
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.grpc_status import StatusCode, as_status
+from restate_node.types.messages.log import DigestEntry, GetDigest, LogletHeader
 from restate_node.wire.pb import log_server_common_pb2 as common
 from restate_node.wire.pb import log_server_pb2 as messages
 

@@ -40,8 +40,8 @@ from restate_node.types.ids import (
     loglet_log,
     loglet_segment,
 )
-from restate_node.types.log_messages import StoredRun
-from restate_node.types.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
+from restate_node.types.messages.log import StoredRun
 
 DATA: Final = "data"
 METADATA: Final = "metadata"

@@ -45,7 +45,9 @@ from restate_node.roles.log_server.log_store import (
 from restate_node.roles.log_server.writer import OnDurable, Writer
 from restate_node.runtime.ports import StoreError
 from restate_node.types.ids import GenerationalNodeId, loglet_text
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.log.records import RecordBatch, cut
+from restate_node.types.messages.log import (
     ChecksumRun,
     Checksums,
     Digest,
@@ -63,8 +65,6 @@ from restate_node.types.log_messages import (
     Trimmed,
     WaitForTail,
 )
-from restate_node.types.offsets import LogletOffset
-from restate_node.types.records import RecordBatch, cut
 
 logger = structlog.get_logger(__name__)
 

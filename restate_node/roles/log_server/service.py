@@ -31,9 +31,9 @@ from restate_node.roles.log_server.start import StartMode
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import Clock, StoreError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import LogId, LogletId, SegmentIndex
-from restate_node.types.log_messages import (
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.log import (
     GetChecksums,
     GetDigest,
     GetLogletInfo,
@@ -77,7 +77,7 @@ class LogServerState(Enum):
 
 
 class LogServer:
-    """Serves the messages of `types.log_messages` that go to log servers."""
+    """Serves the messages of `types.messages.log` that go to log servers."""
 
     def __init__(self, store: LogStore, fabric: Fabric, clock: Clock, tasks: TaskCenter) -> None:
         self.state = LogServerState.STARTING_UP

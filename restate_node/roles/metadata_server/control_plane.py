@@ -23,25 +23,14 @@ from restate_node.cluster.metadata_errors import (
     PreconditionNotMet,
 )
 from restate_node.roles.metadata_server.service import MetadataServer
-from restate_node.types.grpc_status import GrpcError, StatusCode, as_status, invalid_argument
 from restate_node.types.ids import PlainNodeId, Version, plain_text
-from restate_node.types.metadata_kv import (
-    Delete,
-    DoesNotExist,
-    Done,
-    MatchesVersion,
-    Outcome,
-    Precondition,
-    PreconditionFailed,
-    Provision,
-    Provisioned,
-    Put,
-    Rejected,
-    Unconditional,
-    VersionedValue,
-    request_ids,
+from restate_node.types.messages.grpc_status import (
+    GrpcError,
+    StatusCode,
+    as_status,
+    invalid_argument,
 )
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.metadata import (
     NOT_MEMBER_TEXT,
     NOT_PROVISIONED_TEXT,
     Executed,
@@ -57,6 +46,22 @@ from restate_node.types.metadata_messages import (
     TryAgain,
     ValueFound,
     VersionFound,
+)
+from restate_node.types.metadata_kv import (
+    Delete,
+    DoesNotExist,
+    Done,
+    MatchesVersion,
+    Outcome,
+    Precondition,
+    PreconditionFailed,
+    Provision,
+    Provisioned,
+    Put,
+    Rejected,
+    Unconditional,
+    VersionedValue,
+    request_ids,
 )
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.pb import common_pb2, metadata_pb2

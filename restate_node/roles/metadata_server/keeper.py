@@ -20,21 +20,21 @@ from restate_node.roles.metadata_server.registry import left_behind_text, reconc
 from restate_node.roles.metadata_server.replica import Replica, Unserved
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.metadata import (
+    JoinMetadataCluster,
+    LeaderHint,
+    MembershipReply,
+    MembershipVerdict,
+    MetadataServerPhase,
+)
 from restate_node.types.metadata_kv import (
     NODES_CONFIGURATION_KEY,
     MatchesVersion,
     Put,
     VersionedValue,
     request_ids,
-)
-from restate_node.types.metadata_messages import (
-    JoinMetadataCluster,
-    LeaderHint,
-    MembershipReply,
-    MembershipVerdict,
-    MetadataServerPhase,
 )
 from restate_node.types.nodes import MetadataServerState, Node, Role
 from restate_node.types.timestamps import hlc

@@ -31,9 +31,9 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.metadata import (
     FragmentTaken,
     GroupRecovered,
     RaftEnvelope,

@@ -16,9 +16,9 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.raft.ready import RaftStatus
 from restate_node.protocol.raft.voters import majority_count
 from restate_node.roles.metadata_server.recovery import RecoveryRefused
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import PlainNodeId, plain_text
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.metadata import (
     MetadataServerPhase,
     MetadataServerStatus,
     MetadataServerStatusRequest,

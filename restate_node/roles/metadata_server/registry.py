@@ -16,12 +16,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from restate_node.types.ids import PlainNodeId, Version, plain_text
-from restate_node.types.metadata_kv import ClusterIdentity
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.metadata import (
     JoinMetadataCluster,
     MembershipReply,
     MembershipVerdict,
 )
+from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.types.raft import Members
 

@@ -55,7 +55,7 @@ from restate_node.types.metadata_kv import (
     Rejected,
     VersionedValue,
 )
-from restate_node.types.options import MetadataServerOptions
+from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.types.raft import (
     Entry,
     EntryKind,

@@ -58,22 +58,10 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
 from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types import metadata_messages as messages
-from restate_node.types.fabric import Peer
 from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import (
-    NODES_CONFIGURATION_KEY,
-    VALUE_BYTES_MAX,
-    ClusterIdentity,
-    Delete,
-    Provision,
-    Provisioned,
-    Put,
-    Rejected,
-    VersionedValue,
-)
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages import metadata as messages
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.metadata import (
     Answer,
     Executed,
     GroupRecovered,
@@ -96,8 +84,20 @@ from restate_node.types.metadata_messages import (
     ValueFound,
     VersionFound,
 )
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.metadata_kv import (
+    NODES_CONFIGURATION_KEY,
+    VALUE_BYTES_MAX,
+    ClusterIdentity,
+    Delete,
+    Provision,
+    Provisioned,
+    Put,
+    Rejected,
+    VersionedValue,
+)
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
-from restate_node.types.options import MetadataServerOptions
+from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.types.raft import (
     Entry,
     EntryKind,

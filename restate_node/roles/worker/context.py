@@ -11,10 +11,10 @@ from typing import Final
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.log.record_limit import RecordLimit
-from restate_node.roles.worker.drain_pace import DrainPace
 from restate_node.roles.worker.invoker.context import Services
-from restate_node.roles.worker.log import Log
-from restate_node.roles.worker.snapshot_repository import SnapshotRepository
+from restate_node.roles.worker.leader.drain_pace import DrainPace
+from restate_node.roles.worker.replica.log import Log
+from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.turn_budget import TurnBudget
 from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.tasks import TaskCenter
@@ -26,8 +26,8 @@ from restate_node.types.ids import (
     PartitionId,
     PlainNodeId,
 )
-from restate_node.types.options import WorkerOptions
-from restate_node.types.processor_messages import NodeState
+from restate_node.types.messages.processors import NodeState
+from restate_node.types.options.worker import WorkerOptions
 
 EXPORTS_MAX: Final = 4
 """The default limit for concurrent exports of snapshots."""

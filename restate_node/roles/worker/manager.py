@@ -29,24 +29,26 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.introspection import (
+from restate_node.roles.worker.leader.log_trimmer import LedPartition, LogTrimmer
+from restate_node.roles.worker.leader.rule_feed import poll
+from restate_node.roles.worker.partition_metrics import PartitionMetrics
+from restate_node.roles.worker.queries.introspection import (
     PAGE_S_MAX,
     TABLES_WITH_VALUES,
     write_large_texts,
 )
-from restate_node.roles.worker.log_trimmer import LedPartition, LogTrimmer
-from restate_node.roles.worker.partition_metrics import PartitionMetrics
-from restate_node.roles.worker.partition_store import PartitionStore
-from restate_node.roles.worker.processor import PartitionProcessor
-from restate_node.roles.worker.rule_feed import poll
-from restate_node.roles.worker.snapshots import remove_leftovers
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.processor import PartitionProcessor
+from restate_node.roles.worker.snapshots.taking import remove_leftovers
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.execution.rules import PauseQueue, RulesSynced, SyncRules
+from restate_node.types.execution.schedules import ReadSchedules, SubmitScheduleChange
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
-from restate_node.types.ingestion import IngestBatch
-from restate_node.types.invocation_messages import (
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.ingestion import IngestBatch
+from restate_node.types.messages.invocations import (
     AttachInvocation,
     Bounds,
     ControlInvocation,
@@ -59,9 +61,7 @@ from restate_node.types.invocation_messages import (
     SubmitInvocation,
     SubmitPiece,
 )
-from restate_node.types.nodes import WorkerState
-from restate_node.types.partitions import EpochMetadata, Partition, PartitionTable
-from restate_node.types.processor_messages import (
+from restate_node.types.messages.processors import (
     Assignment,
     ControlAccepted,
     ControlProcessors,
@@ -73,8 +73,8 @@ from restate_node.types.processor_messages import (
     RunMode,
     SnapshotCreated,
 )
-from restate_node.types.rules import PauseQueue, RulesSynced, SyncRules
-from restate_node.types.schedules import ReadSchedules, SubmitScheduleChange
+from restate_node.types.nodes import WorkerState
+from restate_node.types.partitions import EpochMetadata, Partition, PartitionTable
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import decode_epoch_metadata

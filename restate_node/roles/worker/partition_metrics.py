@@ -17,14 +17,14 @@ from restate_node.protocol.partition.invocation_groups import Group, Order, memb
 from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.slots import SLOTS_MAX
-from restate_node.roles.worker.partition_store import PartitionStore
-from restate_node.roles.worker.processor import PartitionProcessor, ProcessorLife
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorLife
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import StoreError
 from restate_node.types import metrics
 from restate_node.types.ids import PartitionId
+from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.metric import QUANTILES, Metric
-from restate_node.types.processor_messages import ReplayStatus
 
 
 class PartitionMetrics:

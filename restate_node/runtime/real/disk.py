@@ -37,8 +37,8 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.real.courtesy import Courtesy
 from restate_node.runtime.real.file_pieces import make_directory, sync_directory, write_piece
-from restate_node.runtime.real.rocksdb import RocksStore, store_error
-from restate_node.runtime.real.rocksdb_options import StoreMemory
+from restate_node.runtime.real.rocksdb.options import StoreMemory
+from restate_node.runtime.real.rocksdb.store import RocksStore, store_error
 from restate_node.runtime.real.threads import finish_in_thread
 
 if TYPE_CHECKING:

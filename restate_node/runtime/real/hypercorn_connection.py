@@ -43,7 +43,7 @@ from hypercorn.protocol.http_stream import HTTPStream
 from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.real.asgi import Receive, Scope, Send
 from restate_node.runtime.real.data_frames import DataFrameJoiner
-from restate_node.runtime.real.http1_requests import escape_beyond_ascii
+from restate_node.runtime.real.http.http1_requests import escape_beyond_ascii
 
 logger = structlog.get_logger(__name__)
 

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from structlog.contextvars import bind_contextvars, get_contextvars
 
-from restate_node.runtime.real.data_plane import DataPlane
-from restate_node.runtime.real.request_count import RequestCount, create_slots
-from restate_node.runtime.real.socket_channel import SocketChannel, TakeClient
+from restate_node.runtime.real.http.request_count import RequestCount, create_slots
+from restate_node.runtime.real.sockets.data_plane import DataPlane
+from restate_node.runtime.real.sockets.socket_channel import SocketChannel, TakeClient
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.waiters import wait_at_most
 

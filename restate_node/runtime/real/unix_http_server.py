@@ -11,7 +11,7 @@ from pathlib import Path
 
 from restate_node.runtime.real.hypercorn_connection import Serves
 from restate_node.runtime.real.hypercorn_connections import HypercornConnections, HypercornOptions
-from restate_node.runtime.real.unix_socket import listen_on_path, remove_socket
+from restate_node.runtime.real.sockets.unix_socket import listen_on_path, remove_socket
 
 
 class UnixHttpServer:

@@ -1,5 +1,5 @@
 """Replaces functions of the product during a run: by functions that also record events
-(`sim.probes`), or by functions with a bug (`sim.mutants`).
+(`sim.probes.cluster`), or by functions with a bug (`sim.mutants`).
 
 So the product needs no hooks and no branches for tests. Each replaced function is named in one
 place, and all are restored after the run, also after an exception.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.runtime.tracing import Span
-from restate_node.types.trace_context import SpanContext
+from restate_node.types.execution.trace_context import SpanContext
 
 
 class SimTracer:

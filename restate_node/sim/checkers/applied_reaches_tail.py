@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import Healed, History, Observed, Progress
+from restate_node.sim.history.events import Healed, History, Observed, Progress
 
 CAUGHT_UP_SECONDS_MAX = 20.0
 

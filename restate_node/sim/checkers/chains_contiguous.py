@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import ChainSeen, History, SegmentSeen
+from restate_node.sim.history.events import ChainSeen, History, SegmentSeen
 
 
 def find(history: History) -> Iterator[str]:

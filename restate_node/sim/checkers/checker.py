@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from restate_node.sim.history import History
+from restate_node.sim.history.events import History
 
 VIOLATIONS_SHOWN_MAX = 5
 

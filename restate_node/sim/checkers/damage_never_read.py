@@ -7,7 +7,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import Appending, CopyDamaged, History, RecordApplied, RecordRead
+from restate_node.sim.history.events import (
+    Appending,
+    CopyDamaged,
+    History,
+    RecordApplied,
+    RecordRead,
+)
 
 
 def find(history: History) -> Iterator[str]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import Healed, History
-from restate_node.sim.history_cluster import ClusterSeen
+from restate_node.sim.history.cluster import ClusterSeen
+from restate_node.sim.history.events import Healed, History
 
 DRAINED = ("draining", "disabled")
 

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History
-from restate_node.sim.history_invocations import EntryWritten, ObjectWritten, StageReached
+from restate_node.sim.history.events import History
+from restate_node.sim.history.invocations import EntryWritten, ObjectWritten, StageReached
 
 RUNS = "INVOKED"
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.checkers.orders import orders_in
-from restate_node.sim.history import Healed, History
-from restate_node.sim.history_invocations import (
+from restate_node.sim.history.events import Healed, History
+from restate_node.sim.history.invocations import (
     InvocationAnswered,
     InvocationCalled,
     InvocationsSettled,

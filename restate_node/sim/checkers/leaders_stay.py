@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import EpochBegan, History
-from restate_node.sim.history_cluster import StrainBegan, StrainEnded
+from restate_node.sim.history.cluster import StrainBegan, StrainEnded
+from restate_node.sim.history.events import EpochBegan, History
 
 
 def find(history: History) -> Iterator[str]:

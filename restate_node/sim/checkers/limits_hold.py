@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History
-from restate_node.sim.history_flow import RuleApplied, Standing, StandingChanged
+from restate_node.sim.history.events import History
+from restate_node.sim.history.flow import RuleApplied, Standing, StandingChanged
 
 Path = tuple[str, ...]
 

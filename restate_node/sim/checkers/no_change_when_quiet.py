@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import ChainSeen, EpochBegan, History
-from restate_node.sim.history_cluster import ClusterSeen, PartitionSeen, QuietBegan, QuietEnded
+from restate_node.sim.history.cluster import ClusterSeen, PartitionSeen, QuietBegan, QuietEnded
+from restate_node.sim.history.events import ChainSeen, EpochBegan, History
 
 SETTLED_SECONDS = 30.0
 

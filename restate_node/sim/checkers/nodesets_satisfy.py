@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import Healed, History
-from restate_node.sim.history_cluster import ClusterSeen, LogSeen
+from restate_node.sim.history.cluster import ClusterSeen, LogSeen
+from restate_node.sim.history.events import Healed, History
 
 PARTITION_LOGS_MAX = 100
 WRITABLE = "read-write"

@@ -7,9 +7,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History
-from restate_node.sim.history_ingestion import OffsetInvoked, OffsetsCommitted
-from restate_node.sim.history_invocations import InvocationsSettled
+from restate_node.sim.history.events import History
+from restate_node.sim.history.ingestion import OffsetInvoked, OffsetsCommitted
+from restate_node.sim.history.invocations import InvocationsSettled
 
 
 def find(history: History) -> Iterator[str]:

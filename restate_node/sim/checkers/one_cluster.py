@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History, NodeReady
+from restate_node.sim.history.events import History, NodeReady
 
 
 def find(history: History) -> Iterator[str]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import EpochBegan, History, Leading
+from restate_node.sim.history.events import EpochBegan, History, Leading
 
 
 def find(history: History) -> Iterator[str]:

@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History
-from restate_node.sim.history_invocations import InvocationAnswered, InvocationCalled
+from restate_node.sim.history.events import History
+from restate_node.sim.history.invocations import InvocationAnswered, InvocationCalled
 
 
 def find(history: History) -> Iterator[str]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import Acknowledged, History, ReadStarted, RecordRead
-from restate_node.sim.history import GapRead as Gap
+from restate_node.sim.history.events import Acknowledged, History, ReadStarted, RecordRead
+from restate_node.sim.history.events import GapRead as Gap
 
 
 def find(history: History) -> Iterator[str]:

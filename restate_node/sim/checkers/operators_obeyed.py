@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.checkers.orders import COMPLETED, orders_in
-from restate_node.sim.history import History
-from restate_node.sim.history_invocations import (
+from restate_node.sim.history.events import History
+from restate_node.sim.history.invocations import (
     JOURNAL_KEPT_SECONDS,
     ControlOrdered,
     ControlSaid,

@@ -6,8 +6,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from restate_node.sim.history import History
-from restate_node.sim.history_invocations import ControlOrdered, StageReached
+from restate_node.sim.history.events import History
+from restate_node.sim.history.invocations import ControlOrdered, StageReached
 
 ENDING = ("KILL", "CANCEL")
 COMPLETED = "COMPLETED"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History, RaftApplied
+from restate_node.sim.history.events import History, RaftApplied
 
 
 def find(history: History) -> Iterator[str]:

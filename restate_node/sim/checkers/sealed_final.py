@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import ChainSeen, History, SegmentAcknowledged, TailFound
+from restate_node.sim.history.events import ChainSeen, History, SegmentAcknowledged, TailFound
 
 Segment = tuple[int, int]
 """Log and index."""

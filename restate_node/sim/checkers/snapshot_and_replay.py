@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History, RecordApplied, StateDumped
+from restate_node.sim.history.events import History, RecordApplied, StateDumped
 
 Records = dict[int, RecordApplied]
 """By LSN."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History, SnapshotsKept
+from restate_node.sim.history.events import History, SnapshotsKept
 
 
 def find(history: History) -> Iterator[str]:

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import EpochBegan, History, PatchAcknowledged, Progress
-from restate_node.sim.history_cluster import StatusSaid
+from restate_node.sim.history.cluster import StatusSaid
+from restate_node.sim.history.events import EpochBegan, History, PatchAcknowledged, Progress
 
 STALE_SECONDS = 6.0
 FRESH_SECONDS = 0.5

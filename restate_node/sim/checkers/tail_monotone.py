@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import History, SegmentAcknowledged, TailFound
+from restate_node.sim.history.events import History, SegmentAcknowledged, TailFound
 
 Segment = tuple[int, int]
 """Log and index."""

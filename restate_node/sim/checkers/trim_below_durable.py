@@ -19,14 +19,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history import (
+from restate_node.sim.history.cluster import ReplicasOrdered, SnapshotTrimOrdered, TrimOrdered
+from restate_node.sim.history.events import (
     DurabilityRule,
     History,
     SnapshotsKept,
     StoreFlushed,
     Trimming,
 )
-from restate_node.sim.history_cluster import ReplicasOrdered, SnapshotTrimOrdered, TrimOrdered
 
 PARTITION_LOGS_MAX = 100
 """The log of a partition has the partition's number. Logs with higher numbers belong to clients."""

@@ -10,19 +10,19 @@ import msgspec
 
 from restate_node.protocol import leaders
 from restate_node.protocol.cluster_view import ClusterView
-from restate_node.roles.admin import controller
-from restate_node.roles.admin.cluster_state import (
+from restate_node.roles.admin.controller import driver as controller
+from restate_node.roles.admin.controller.cluster_state import (
     AliveNode,
     ClusterStateCollector,
     DeadNode,
     NodeEntry,
 )
-from restate_node.roles.admin.controller import Controller
+from restate_node.roles.admin.controller.driver import Controller
 from restate_node.runtime.simulated.substitution import Original, around, replaced
 from restate_node.sim.mutant import Mutant, mutant
 from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.nodes import Node, StorageState, WorkerState
-from restate_node.types.offsets import Lsn
 
 
 def _furthest(

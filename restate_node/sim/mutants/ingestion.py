@@ -5,10 +5,10 @@ from __future__ import annotations
 from restate_node.protocol.dedup import Number
 from restate_node.protocol.partition.backlog_table import Backlog
 from restate_node.protocol.partition.commands import ingest
-from restate_node.roles.worker import leader_work
+from restate_node.roles.worker.leader import work as leader_work
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.ingestion import Ingested
+from restate_node.types.messages.ingestion import Ingested
 
 
 @mutant(ingest, "is_new")

@@ -19,25 +19,27 @@ from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.invocation_table import InvocationRecord, Stage
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.tables import Mutation
-from restate_node.roles.worker import leader_work, outbox, replay
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.place import AttemptPlace
-from restate_node.roles.worker.outbox import Outbox
-from restate_node.roles.worker.partition_store import PartitionStore
-from restate_node.roles.worker.term import Term
-from restate_node.roles.worker.timers import Timers
+from restate_node.roles.worker.leader import outbox
+from restate_node.roles.worker.leader import work as leader_work
+from restate_node.roles.worker.leader.outbox import Outbox
+from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.leader.timers import Timers
+from restate_node.roles.worker.replica import replay
+from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import ServiceError, fetch
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.runtime.tasks import TaskKind
 from restate_node.sim.mutant import mutant
-from restate_node.types.attempts import SessionBegin
-from restate_node.types.invocation_messages import SubmitInvocation
-from restate_node.types.invocations import Invocation, RawInvocationId
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.large_values import MARK
-from restate_node.types.offsets import Lsn
-from restate_node.types.records import RecordBatch
+from restate_node.types.execution.attempts import SessionBegin
+from restate_node.types.execution.invocations import Invocation, RawInvocationId
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.large_values import MARK
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.invocations import SubmitInvocation
 from restate_node.types.wal import AttemptProgress
 from restate_node.wire import service_commands
 

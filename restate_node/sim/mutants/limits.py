@@ -7,7 +7,7 @@ from restate_node.protocol.partition.flow.token_bucket import TokenBucket
 from restate_node.protocol.partition.flow.tree import Counter, Row
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.rules import Limits
+from restate_node.types.execution.rules import Limits
 
 
 @mutant(Counter, "is_full")

@@ -15,8 +15,8 @@ from restate_node.runtime.simulated.substitution import (
     substituted,
 )
 from restate_node.sim.mutant import mutant
-from restate_node.types.invocations import RawInvocationId, Success
-from restate_node.types.journal import (
+from restate_node.types.execution.invocations import RawInvocationId, Success
+from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
     AwaitPoint,
     MessageType,

@@ -27,7 +27,7 @@ from restate_node.runtime.ports import KeyValueStore, StoreError
 from restate_node.runtime.simulated.substitution import Original, replaced
 from restate_node.sim.mutant import Mutant, mutant
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.offsets import OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
 from restate_node.types.raft import Index, Members
 
 LATE_SYNC_SECONDS: Final = 0.3

@@ -6,7 +6,7 @@ from restate_node.protocol.partition.commands import schedules
 from restate_node.protocol.schedules.timetable import Step, Timetable
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.schedules import Moment, Resume, ScheduleRecord
+from restate_node.types.execution.schedules import Moment, Resume, ScheduleRecord
 
 
 @mutant(Timetable, "step")

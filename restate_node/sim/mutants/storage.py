@@ -10,15 +10,16 @@ from restate_node.protocol.log.quorum import FMajority, NodesetChecker
 from restate_node.protocol.log.read_cursor import Gap
 from restate_node.protocol.partition import tables
 from restate_node.roles.log_server import log_store
-from restate_node.roles.worker import log_trimmer, snapshot_transfer
-from restate_node.roles.worker.replay import READ_BYTES_MAX, Replay
-from restate_node.roles.worker.snapshot_repository import SnapshotRepository
+from restate_node.roles.worker.leader import log_trimmer
+from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, Replay
+from restate_node.roles.worker.snapshots import transfer as snapshot_transfer
+from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.runtime.ports import Unconditional
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.ids import PartitionId, PlainNodeId
-from restate_node.types.offsets import Lsn
-from restate_node.types.options import DurabilityMode
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.options.choices import DurabilityMode
 
 
 @mutant(log_trimmer, "durable_point")

@@ -10,7 +10,7 @@ from restate_node.protocol.gossip import peer as gossip_peer
 from restate_node.protocol.gossip.peer import JudgingRules, PeerRecord
 from restate_node.runtime.simulated.substitution import Original, replaced
 from restate_node.sim.mutant import mutant
-from restate_node.types.gossip import Gossip
+from restate_node.types.messages.gossip import Gossip
 
 FUTURE_MS: Final = 1_000
 IMPATIENCE: Final = 0.2

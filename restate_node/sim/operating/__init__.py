@@ -1,0 +1,1 @@
+"""Simulated operators: they look at the cluster, and give the commands of `restatectl`."""

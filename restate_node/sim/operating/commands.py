@@ -17,24 +17,24 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from restate_node.sim.history_cluster import ReplicasOrdered, SnapshotTrimOrdered, TrimOrdered
+from restate_node.sim.history.cluster import ReplicasOrdered, SnapshotTrimOrdered, TrimOrdered
 from restate_node.sim.operating.console import Console, OperationRefused
 from restate_node.sim.operating.survey import read_logs, read_nodes, read_table
 from restate_node.sim.scenario import Losses
 from restate_node.sim.workloads.workload import LOG
-from restate_node.types.grpc_methods import UnaryMethod
 from restate_node.types.ids import LogId, PartitionId, PlainNodeId, Version
+from restate_node.types.log.storage_rules import (
+    unsafe_removal,
+    unsafe_storage_change,
+    unsafe_worker_change,
+)
+from restate_node.types.messages.grpc_methods import UnaryMethod
 from restate_node.types.nodes import Node, NodesConfiguration, StorageState, WorkerState
 from restate_node.types.partitions import (
     EpochMetadata,
     LeadershipPolicy,
     NodeAffinity,
     PlacementPolicy,
-)
-from restate_node.types.storage_rules import (
-    unsafe_removal,
-    unsafe_storage_change,
-    unsafe_worker_change,
 )
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metadata_key
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration

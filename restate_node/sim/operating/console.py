@@ -20,8 +20,8 @@ from google.protobuf.message import Message
 
 from restate_node.node.edges import grpc_handlers, node_ctl
 from restate_node.sim.world import NodeLife, World
-from restate_node.types.grpc_methods import Request, Response, UnaryMethod
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.messages.grpc_methods import Request, Response, UnaryMethod
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import metadata_pb2
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, PutRequest
 from restate_node.wire.pb.methods import MetadataProxySvc

@@ -17,7 +17,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from restate_node.sim.history_cluster import OperatorSaid
+from restate_node.sim.history.cluster import OperatorSaid
 from restate_node.sim.operating.commands import (
     COMMANDS,
     Desk,

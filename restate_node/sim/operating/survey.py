@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from restate_node.sim.history_cluster import (
+from restate_node.sim.history.cluster import (
     ClusterSeen,
     LogSeen,
     NodeSeen,
@@ -18,10 +18,10 @@ from restate_node.sim.history_cluster import (
 )
 from restate_node.sim.operating.console import Console, OperationRefused
 from restate_node.sim.world import World
-from restate_node.types.logs import Logs, ReplicatedSegment
+from restate_node.types.log.chains import Logs, ReplicatedSegment
+from restate_node.types.messages.processors import ProcessorStatus, RunMode
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import EpochMetadata, PartitionTable
-from restate_node.types.processor_messages import ProcessorStatus, RunMode
 from restate_node.wire.logs import decode_logs
 from restate_node.wire.metadata_keys import (
     LOGS_KEY,

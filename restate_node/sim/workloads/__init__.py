@@ -1,0 +1,1 @@
+"""What clients and services do in a run. `catalog` lists the workloads."""

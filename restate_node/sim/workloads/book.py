@@ -10,7 +10,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.types.invocations import Invocation, RawInvocationId
+from restate_node.types.execution.invocations import Invocation, RawInvocationId
 
 MET_MAX = 40
 """Number of recent invocations kept for operators."""

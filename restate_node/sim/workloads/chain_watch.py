@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from restate_node.sim.history import ChainSeen, SegmentSeen
+from restate_node.sim.history.events import ChainSeen, SegmentSeen
 from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import NodeLife
-from restate_node.types.logs import Chain, SealMarker
+from restate_node.types.log.chains import Chain, SealMarker
 
 
 async def run(life: NodeLife, stage: Stage) -> None:

@@ -19,7 +19,7 @@ from random import Random
 from typing import Any, Final
 
 from restate_node.runtime.simulated.services import Service
-from restate_node.sim.history_invocations import (
+from restate_node.sim.history.invocations import (
     ControlOrdered,
     HandlerReturned,
     OutcomeSeen,
@@ -28,7 +28,7 @@ from restate_node.sim.history_invocations import (
     TimerRang,
     TimerSet,
 )
-from restate_node.sim.recorder import Recorder
+from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.workloads.book import Book
 from restate_node.sim.workloads.tiny_sdk import (
     Cancelled,
@@ -38,7 +38,7 @@ from restate_node.sim.workloads.tiny_sdk import (
     Stumbles,
     served,
 )
-from restate_node.types.invocations import Outcome, Success
+from restate_node.types.execution.invocations import Outcome, Success
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
 STUMBLE_PROBABILITY: Final = 0.03

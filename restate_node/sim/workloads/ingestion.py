@@ -15,9 +15,9 @@ from typing import Any, Final
 from restate_node.node.ingress.server import ingress_api
 from restate_node.protocol.ingestion import calls, stream
 from restate_node.protocol.partition.commands import ingest
-from restate_node.roles.worker import ingestion
+from restate_node.roles.worker.leader import ingestion
 from restate_node.runtime.simulated.substitution import replaced
-from restate_node.sim.history_ingestion import OffsetsCommitted
+from restate_node.sim.history.ingestion import OffsetsCommitted
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import IngressLife
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame

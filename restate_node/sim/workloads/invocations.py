@@ -13,7 +13,7 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
-from restate_node.sim.history_invocations import (
+from restate_node.sim.history.invocations import (
     InvocationAcknowledged,
     InvocationAnswered,
     InvocationCalled,
@@ -25,8 +25,8 @@ from restate_node.sim.workloads.handlers import DUE, outcome_text
 from restate_node.sim.workloads.wishes import Wishes
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import IngressLife
-from restate_node.types.invocation_messages import AttachStatus
-from restate_node.types.invocations import Outcome, Success, id_text
+from restate_node.types.execution.invocations import Outcome, Success, id_text
+from restate_node.types.messages.invocations import AttachStatus
 
 WONDER_PROBABILITY: Final = 0.3
 WONDERING_MAX: Final = 8

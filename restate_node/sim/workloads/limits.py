@@ -14,7 +14,7 @@ from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.sim.workloads.book import Book, Wish
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.rules import Rate
+from restate_node.types.execution.rules import Rate
 
 SCOPES: Final = ("s", "s", "s", "t")
 LIMIT_KEYS: Final = (None, "a", "a/x", "a/x", "b/x")

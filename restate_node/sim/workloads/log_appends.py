@@ -10,15 +10,15 @@ from typing import Final
 
 from restate_node.bifrost.appender import Appender, OpenSegment
 from restate_node.bifrost.errors import AppendFailed
-from restate_node.sim.history import Acknowledged, AppendDropped, Appending
+from restate_node.sim.history.events import Acknowledged, AppendDropped, Appending
 from restate_node.sim.workloads.recording_loglet import recorded
 from restate_node.sim.workloads.sealing import seal_soon
 from restate_node.sim.workloads.workload import LOG, Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import SegmentIndex
-from restate_node.types.offsets import Lsn
-from restate_node.types.records import pack
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.records import pack
 
 UNDER_WAY_MAX: Final = 24
 BURST_MAX: Final = 4

@@ -9,11 +9,11 @@ from typing import Final
 
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.read_cursor import Gap, RecordRun
-from restate_node.sim.history import GapRead, ReadEnded, ReadStarted, RecordRead
+from restate_node.sim.history.events import GapRead, ReadEnded, ReadStarted, RecordRead
 from restate_node.sim.workloads.workload import LOG, Stage
 from restate_node.sim.world import NodeLife
-from restate_node.types.offsets import OLDEST_LSN, Lsn
-from restate_node.types.records import iterate
+from restate_node.types.log.offsets import OLDEST_LSN, Lsn
+from restate_node.types.log.records import iterate
 
 READ_BYTES_MAX: Final = 2_000
 """A small limit, so that a reader needs many steps."""

@@ -6,10 +6,10 @@ from contextlib import suppress
 from typing import Final
 
 from restate_node.bifrost.errors import LogError
-from restate_node.sim.history import TailFound
+from restate_node.sim.history.events import TailFound
 from restate_node.sim.workloads.workload import LOG, Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.offsets import TailState
+from restate_node.types.log.offsets import TailState
 
 PAUSE_SECONDS: Final = 0.4
 

@@ -7,7 +7,7 @@ from typing import Final
 from restate_node.bifrost.errors import LogError
 from restate_node.sim.workloads.workload import LOG, Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 
 PAUSE_SECONDS: Final = 6.0
 LSN_WORTH_IT: Final = 100

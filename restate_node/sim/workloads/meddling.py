@@ -15,7 +15,7 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
-from restate_node.sim.history_invocations import (
+from restate_node.sim.history.invocations import (
     ControlOrdered,
     ControlSaid,
     InvocationAcknowledged,
@@ -24,8 +24,8 @@ from restate_node.sim.history_invocations import (
 from restate_node.sim.workloads.book import SAFE_FROM_OPERATORS, Book, OpenCall
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.invocation_messages import Control, Controlled
-from restate_node.types.invocations import Invocation, RawInvocationId, id_text
+from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text
+from restate_node.types.messages.invocations import Control, Controlled
 
 WEIGHTS: Final = {
     Control.CANCEL: 3,

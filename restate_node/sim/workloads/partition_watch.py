@@ -7,10 +7,10 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.sim.history import Leading, Progress
+from restate_node.sim.history.events import Leading, Progress
 from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import NodeLife
-from restate_node.types.processor_messages import ProcessorStatus, RunMode
+from restate_node.types.messages.processors import ProcessorStatus, RunMode
 
 LOOK_SECONDS: Final = 0.1
 REPEAT_SECONDS: Final = 1.0

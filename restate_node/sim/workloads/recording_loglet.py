@@ -10,12 +10,12 @@ from typing import Any, cast
 
 from restate_node.bifrost.appender import OpenSegment
 from restate_node.bifrost.loglet import AppendResult, Loglet, OnAppended
-from restate_node.sim.history import SegmentAcknowledged
+from restate_node.sim.history.events import SegmentAcknowledged
 from restate_node.sim.world import NodeLife
 from restate_node.types.ids import LogId
-from restate_node.types.log_messages import AppendStatus
-from restate_node.types.offsets import to_lsn
-from restate_node.types.records import RecordBatch
+from restate_node.types.log.offsets import to_lsn
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.messages.log import AppendStatus
 
 
 def recorded(life: NodeLife, log: LogId, segment: OpenSegment) -> OpenSegment:

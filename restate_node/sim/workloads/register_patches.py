@@ -6,7 +6,7 @@ from typing import Final
 
 from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
 from restate_node.roles.admin.state_patch import StatePatcher
-from restate_node.sim.history_invocations import RegisterPatched
+from restate_node.sim.history.invocations import RegisterPatched
 from restate_node.sim.load import Kind
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife

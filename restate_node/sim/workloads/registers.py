@@ -16,7 +16,7 @@ from restate_node.cluster.metadata_errors import (
     MetadataUnavailable,
     PreconditionNotMet,
 )
-from restate_node.sim.history import RegisterCalled, RegisterUsed
+from restate_node.sim.history.events import RegisterCalled, RegisterUsed
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request, Value
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife

@@ -9,14 +9,11 @@ from dataclasses import replace
 from typing import Final
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.sim.history_invocations import JOURNAL_KEPT_SECONDS
+from restate_node.sim.history.invocations import JOURNAL_KEPT_SECONDS
 from restate_node.sim.load import Load
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.ids import Version
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.options import OnAttemptsExhausted
-from restate_node.types.schema import (
+from restate_node.types.execution.schema import (
     Deployment,
     Handler,
     HttpVersion,
@@ -26,7 +23,10 @@ from restate_node.types.schema import (
     Schema,
     Service,
 )
-from restate_node.types.targets import ServiceType, TargetKind
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.ids import Version
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import decode_schema, encode_schema
 

@@ -11,12 +11,12 @@ from typing import Final
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
-from restate_node.sim.history_schedules import ScheduleConfirmed
-from restate_node.sim.recorder import Recorder
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.schedules import ScheduleConfirmed
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.schedule_documents import NewSchedule
-from restate_node.types.schedules import CatchUp, Overlap, utc_of
+from restate_node.types.execution.schedule_documents import NewSchedule
+from restate_node.types.execution.schedules import CatchUp, Overlap, utc_of
 
 PROBABILITY: Final = 0.3
 """The probability that a run with invocations has schedules."""

@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.sim.history import PatchAcknowledged
+from restate_node.sim.history.events import PatchAcknowledged
 from restate_node.sim.workloads.sealing import seal_soon
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.fabric import RpcCode, RpcFailure
 from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
-from restate_node.types.processor_messages import PatchState, Proposed
 
 SERVICE: Final = "sim"
 ID: Final = "id"

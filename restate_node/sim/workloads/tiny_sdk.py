@@ -26,8 +26,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from restate_node.runtime.simulated.services import CallerGone, Service, ServiceCall
-from restate_node.types.invocations import Outcome, RawInvocationId, Success, id_text
-from restate_node.types.journal import (
+from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success, id_text
+from restate_node.types.execution.journal import (
     CompletionId,
     Entry,
     MessageType,

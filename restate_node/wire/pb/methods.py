@@ -6,7 +6,7 @@ from typing import Final
 
 from google.protobuf import empty_pb2
 
-from restate_node.types.grpc_methods import StreamMethod, UnaryMethod
+from restate_node.types.messages.grpc_methods import StreamMethod, UnaryMethod
 from restate_node.wire.pb import (
     cluster_ctrl_pb2,
     log_server_pb2,

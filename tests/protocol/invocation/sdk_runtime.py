@@ -24,10 +24,10 @@ from restate_node.protocol.invocation.session import (
     Session,
     SessionEvent,
 )
-from restate_node.types.attempts import AttemptFailure, SessionBegin
-from restate_node.types.invocations import Failure, Outcome, raw_id
-from restate_node.types.journal import AwaitPoint, Entry, MessageType, NotificationId
-from restate_node.types.journal_commands import Meaning, Output
+from restate_node.types.execution.attempts import AttemptFailure, SessionBegin
+from restate_node.types.execution.invocations import Failure, Outcome, raw_id
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, NotificationId
+from restate_node.types.execution.journal_commands import Meaning, Output
 from restate_node.wire import journal_codec, service_control
 
 INVOCATION = raw_id(3, 4)

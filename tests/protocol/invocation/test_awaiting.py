@@ -13,7 +13,7 @@ from restate_node.protocol.invocation.awaiting import (
     notifications,
     wakes,
 )
-from restate_node.types.journal import (
+from restate_node.types.execution.journal import (
     AwaitPoint,
     Combinator,
     CompletionId,

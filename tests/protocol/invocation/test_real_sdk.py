@@ -11,10 +11,10 @@ import pytest
 import restate
 from restate.exceptions import TerminalError
 
-from restate_node.types.attempts import AttemptFailure, ErrorCode
-from restate_node.types.invocations import Failure, Outcome, Success, raw_id
-from restate_node.types.journal import AwaitPoint, Entry, MessageType, SignalIndex
-from restate_node.types.journal_commands import (
+from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
+from restate_node.types.execution.invocations import Failure, Outcome, Success, raw_id
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, SignalIndex
+from restate_node.types.execution.journal_commands import (
     Call,
     ClearState,
     GetState,

@@ -19,8 +19,8 @@ from restate_node.protocol.invocation.retry import (
     next_step,
     wait_asked_for_ms,
 )
-from restate_node.types.attempts import AttemptFailure, FailureBehavior
-from restate_node.types.options import OnAttemptsExhausted
+from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
+from restate_node.types.options.choices import OnAttemptsExhausted
 
 POLICY = RetryPolicy(100, 2.0, 1000, 5, OnAttemptsExhausted.PAUSE)
 KILLING = replace(POLICY, on_exhausted=OnAttemptsExhausted.KILL)

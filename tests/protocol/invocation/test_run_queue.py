@@ -6,7 +6,7 @@ import tracemalloc
 
 from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
 from restate_node.protocol.memory_shares import QUEUED_RUN_BYTES
-from restate_node.types.invocations import raw_id
+from restate_node.types.execution.invocations import raw_id
 
 
 def queue_of(services: str) -> RunQueue:

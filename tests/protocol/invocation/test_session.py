@@ -20,15 +20,15 @@ from restate_node.protocol.invocation.session import (
     SessionEvent,
     SessionOptions,
 )
-from restate_node.types.attempts import (
+from restate_node.types.execution.attempts import (
     AttemptFailure,
     ErrorCode,
     FailureBehavior,
     ServiceFrame,
     SessionBegin,
 )
-from restate_node.types.invocations import Success, raw_id
-from restate_node.types.journal import AwaitPoint, Entry, MessageType, SignalIndex
+from restate_node.types.execution.invocations import Success, raw_id
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, SignalIndex
 from restate_node.wire import journal_codec, service_control
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_frames import REQUESTED_ACK, FrameDecoder, encode_frame

@@ -24,8 +24,7 @@ from restate_node.protocol.partition.tables import Mutation, StateOwner
 from restate_node.protocol.partition.timer_table import Timer, first_timers
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types import wal
-from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Invocation,
     Outcome,
     RawInvocationId,
@@ -34,11 +33,12 @@ from restate_node.types.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.offsets import Lsn
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange, Partition
-from restate_node.types.targets import Target, TargetKind
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
 

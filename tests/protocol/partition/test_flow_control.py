@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from random import Random
 
 import pytest
-from ledger import DAY_MS, KEPT, Ledger, Rows, exclusive, service
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.effects import RunInvocation
@@ -15,11 +14,12 @@ from restate_node.protocol.partition.flow.reasons import waits_for
 from restate_node.protocol.partition.flow.scheduler import STEPS_MAX, queue_of
 from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.types import wal
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import Invocation, RawInvocationId, id_text, raw_id
+from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text, raw_id
+from restate_node.types.execution.rules import Limits, Rate
+from restate_node.types.execution.targets import Target
+from restate_node.types.messages.invocations import Control
 from restate_node.types.partition_keys import partition_key_of_scope
-from restate_node.types.rules import Limits, Rate
-from restate_node.types.targets import Target
+from tests.protocol.partition.ledger import DAY_MS, KEPT, Ledger, Rows, exclusive, service
 
 KEY = partition_key_of_scope("s")
 

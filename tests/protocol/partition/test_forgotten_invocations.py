@@ -7,8 +7,7 @@ import pytest
 from restate_node.protocol.partition.effects import Accepted, Ended, Operated, Stored
 from restate_node.protocol.partition.invocation_table import Stage, find_invocation
 from restate_node.protocol.partition.lifecycle import ANSWER_KEPT_MS
-from restate_node.types.invocation_messages import Control, ControlStatus
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,
     NOT_FOUND,
@@ -20,8 +19,9 @@ from restate_node.types.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.targets import Target
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.targets import Target
+from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.wal import AttachTo, Operate
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb

@@ -16,9 +16,9 @@ from restate_node.protocol.partition.invocation_table import (
     write_invocation,
     write_running,
 )
-from restate_node.types.invocations import Retention, raw_id
-from restate_node.types.offsets import Lsn
-from restate_node.types.targets import Target, TargetKind
+from restate_node.types.execution.invocations import Retention, raw_id
+from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.log.offsets import Lsn
 from tests.protocol.partition.ledger import Rows
 
 GROUPS = 200

@@ -20,8 +20,7 @@ from restate_node.protocol.partition.journal_table import journal_of
 from restate_node.protocol.partition.lifecycle import ANSWER_KEPT_MS
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types import wal
-from restate_node.types.invocation_messages import Control, ControlStatus
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,
     Failure,
@@ -31,7 +30,7 @@ from restate_node.types.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.journal import (
+from restate_node.types.execution.journal import (
     AwaitPoint,
     CompletionId,
     Entry,
@@ -39,7 +38,8 @@ from restate_node.types.journal import (
     SignalIndex,
     SignalName,
 )
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.wire import journal_codec

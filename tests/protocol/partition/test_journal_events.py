@@ -9,8 +9,8 @@ import pytest
 from restate_node.protocol.partition.journal_events import failure_of_pause
 from restate_node.protocol.partition.journal_table import events_of
 from restate_node.types import wal
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.messages.invocations import Control
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 

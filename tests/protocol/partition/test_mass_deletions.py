@@ -11,11 +11,11 @@ from restate_node.protocol.partition.apply import apply
 from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types import wal
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import RawInvocationId, partition_key_of_id
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.large_values import MARK, Piece, Reference
-from restate_node.types.offsets import Lsn
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.large_values import MARK, Piece, Reference
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.invocations import Control
 from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger, Rows

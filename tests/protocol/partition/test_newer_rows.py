@@ -16,8 +16,8 @@ from restate_node.protocol.partition.invocation_table import (
 )
 from restate_node.protocol.partition.tables import CorruptTable
 from restate_node.types.data_format import NewerFormat
-from restate_node.types.invocations import RawInvocationId, Retention
-from restate_node.types.targets import Target, TargetKind
+from restate_node.types.execution.invocations import RawInvocationId, Retention
+from restate_node.types.execution.targets import Target, TargetKind
 
 ID = RawInvocationId(bytes(24))
 RECORD = InvocationRecord(

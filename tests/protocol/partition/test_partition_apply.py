@@ -27,7 +27,7 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import KeyRange, Partition
 from restate_node.types.wal import (
     AnnounceLeader,

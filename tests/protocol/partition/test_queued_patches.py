@@ -9,11 +9,11 @@ from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
 from restate_node.types import wal
-from restate_node.types.invocation_messages import Control
-from restate_node.types.invocations import RawInvocationId, partition_key_of_id, raw_id
-from restate_node.types.journal import AwaitPoint
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
+from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.targets import Target
+from restate_node.types.messages.invocations import Control
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.targets import Target
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 

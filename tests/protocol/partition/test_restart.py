@@ -10,9 +10,15 @@ from restate_node.protocol.partition.effects import Operated, RunInvocation
 from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.protocol.partition.journal_table import journal_of, read_notification
 from restate_node.types import wal
-from restate_node.types.invocation_messages import Control, ControlStatus
-from restate_node.types.invocations import Origin, RawInvocationId, Success, raw_id
-from restate_node.types.journal import AwaitPoint, CompletionId, Entry, MessageType, SignalIndex
+from restate_node.types.execution.invocations import Origin, RawInvocationId, Success, raw_id
+from restate_node.types.execution.journal import (
+    AwaitPoint,
+    CompletionId,
+    Entry,
+    MessageType,
+    SignalIndex,
+)
+from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import DAY_MS, Ledger

@@ -9,8 +9,8 @@ from restate_node.protocol.partition.schedule_table import read_schedule
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
 from restate_node.types import wal
 from restate_node.types.data_format import Format
-from restate_node.types.invocations import Retention
-from restate_node.types.schedules import (
+from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.schedules import (
     Change,
     Create,
     Delete,
@@ -22,7 +22,7 @@ from restate_node.types.schedules import (
     ScheduleRecord,
     Timing,
 )
-from restate_node.types.targets import Target, TargetKind
+from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.wire.wal import decode_record, encode_record
 from tests.protocol.partition.ledger import Ledger
 

@@ -14,9 +14,7 @@ from restate_node.protocol.partition.tables import (
 )
 from restate_node.protocol.partition.value_table import KEPT_MS, PIECE, SENDER, VALUE, whole
 from restate_node.types import wal
-from restate_node.types.ids import PartitionId
-from restate_node.types.invocation_messages import Control, ControlStatus
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Caller,
     Invocation,
     RawInvocationId,
@@ -24,8 +22,10 @@ from restate_node.types.invocations import (
     Success,
     raw_id,
 )
-from restate_node.types.journal import SignalIndex
-from restate_node.types.large_values import MARK, Piece, Reference
+from restate_node.types.execution.journal import SignalIndex
+from restate_node.types.execution.large_values import MARK, Piece, Reference
+from restate_node.types.ids import PartitionId
+from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.wire import journal_codec

@@ -6,7 +6,6 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
-from raft_cluster import Cluster, Replica, members_of, storage_of
 
 from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode_command
 from restate_node.protocol.raft.options import RaftOptions
@@ -29,6 +28,7 @@ from restate_node.types.metadata_kv import (
     VersionedValue,
 )
 from restate_node.types.raft import Entry, EntryKind, Index, RaftRole, Term
+from tests.protocol.raft.raft_cluster import Cluster, Replica, members_of, storage_of
 
 KEY = "register"
 

@@ -6,7 +6,8 @@ import os
 from pathlib import Path
 
 import pytest
-from transcript import Transcript
+
+from tests.protocol.raft.transcript import Transcript
 
 FILES = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
 

@@ -13,8 +13,6 @@ Commands are the methods `do_*` of `Transcript`.
 
 from __future__ import annotations
 
-from raft_cluster import Cluster, Replica, members_of, storage_of
-
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import AddMember, ReadState, Ready, RemoveMember
 from restate_node.types.ids import PlainNodeId
@@ -34,6 +32,7 @@ from restate_node.types.raft import (
     VoteReply,
     decode_members,
 )
+from tests.protocol.raft.raft_cluster import Cluster, Replica, members_of, storage_of
 
 
 class Transcript:

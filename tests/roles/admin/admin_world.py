@@ -18,14 +18,15 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
-from restate_node.types.gossip import Leadership
-from restate_node.types.gossip import NodeLiveness as Believed
 from restate_node.types.ids import (
     GenerationalNodeId,
     PartitionId,
     PlainNodeId,
     Version,
 )
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import (
     DoesNotExist,
@@ -35,7 +36,6 @@ from restate_node.types.metadata_kv import (
 )
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.replication import ReplicationProperty
 from restate_node.wire.storage_codec import decode_version
 
 ALL_ROLES = frozenset(Role)

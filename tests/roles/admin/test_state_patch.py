@@ -11,13 +11,13 @@ import pytest
 from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.gossip import Leadership
-from restate_node.types.gossip import NodeLiveness as Believed
 from restate_node.types.ids import LeaderEpoch, PartitionId
-from restate_node.types.offsets import Lsn
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.gossip import NodeLiveness as Believed
+from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.processor_messages import PatchState, Proposed
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 

@@ -16,23 +16,8 @@ from restate_node.runtime.asgi_extensions import WHOLE_BODY
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.data_format import HIGHEST_FORMAT
-from restate_node.types.fabric import Peer, RpcFailure
-from restate_node.types.gossip import Leadership
-from restate_node.types.ids import LeaderEpoch, PartitionId, Version
-from restate_node.types.invocation_messages import (
-    Attached,
-    AttachInvocation,
-    AttachStatus,
-    NotifyInvocation,
-    SubmitInvocation,
-    SubmitPiece,
-    Submitted,
-)
-from restate_node.types.invocations import Invocation, Outcome, Success
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.offsets import Lsn
-from restate_node.types.processor_messages import Proposed
-from restate_node.types.schema import (
+from restate_node.types.execution.invocations import Invocation, Outcome, Success
+from restate_node.types.execution.schema import (
     Body,
     ContentPattern,
     Deployment,
@@ -46,7 +31,22 @@ from restate_node.types.schema import (
     Schema,
     Service,
 )
-from restate_node.types.targets import ServiceType, TargetKind
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.ids import LeaderEpoch, PartitionId, Version
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.fabric import Peer, RpcFailure
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.invocations import (
+    Attached,
+    AttachInvocation,
+    AttachStatus,
+    NotifyInvocation,
+    SubmitInvocation,
+    SubmitPiece,
+    Submitted,
+)
+from restate_node.types.messages.processors import Proposed
+from restate_node.types.metadata import MetadataKind
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 BODY_BYTES_MAX = 1000

@@ -12,9 +12,9 @@ import restate as sdk
 from restate_node.node.ingress.server import ingress_api
 from restate_node.protocol.ingestion import stream as rules
 from restate_node.protocol.partition.commands import ingest
-from restate_node.roles.worker import ingestion as leader
+from restate_node.roles.worker.leader import ingestion as leader
 from restate_node.testing import Cluster
-from restate_node.types.grpc_status import StatusCode
+from restate_node.types.messages.grpc_status import StatusCode
 from restate_node.types.metrics import INGESTION_BACKLOG
 from restate_node.wire.ingestion import PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb

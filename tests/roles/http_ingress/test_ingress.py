@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from restate_node.cluster.partition_calls import LEADERS_MOVE_S
-from restate_node.types.ids import PlainNodeId
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Failure,
     Header,
     Origin,
@@ -21,9 +20,10 @@ from restate_node.types.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.journal import SignalIndex
+from restate_node.types.execution.journal import SignalIndex
+from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.ids import PlainNodeId
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.targets import Target, TargetKind
 from restate_node.wire import journal_codec
 from restate_node.wire.awakeable_ids import awakeable_id
 from tests.roles.http_ingress.ingress_world import (

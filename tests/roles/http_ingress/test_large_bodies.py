@@ -9,9 +9,7 @@ import pytest
 from restate_node.roles.http_ingress import submission
 from restate_node.runtime import memory_budget
 from restate_node.types.data_format import Format
-from restate_node.types.invocations import (
-    Success,
-)
+from restate_node.types.execution.invocations import Success
 from tests.roles.http_ingress.ingress_world import (
     BODY_BYTES_MAX,
     Bench,

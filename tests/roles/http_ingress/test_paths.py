@@ -17,8 +17,8 @@ from restate_node.roles.http_ingress.paths import (
     WorkflowRun,
     parse_path,
 )
-from restate_node.types.invocations import id_text, raw_id
-from restate_node.types.targets import ServiceType
+from restate_node.types.execution.invocations import id_text, raw_id
+from restate_node.types.execution.targets import ServiceType
 
 ID = raw_id(1, 2)
 TYPES = {"S": ServiceType.SERVICE, "O": ServiceType.VIRTUAL_OBJECT, "W": ServiceType.WORKFLOW}

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from itertools import pairwise
 
-from restate_node.types.fabric import RpcCode, RpcFailure
-from restate_node.types.gossip import NodeLiveness as Believed
-from restate_node.types.invocations import Success
+from restate_node.types.execution.invocations import Success
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.gossip import NodeLiveness as Believed
 from tests.roles.admin.admin_world import life
 from tests.roles.http_ingress.ingress_world import Bench, Reply, ingress_world
 

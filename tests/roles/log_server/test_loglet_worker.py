@@ -23,7 +23,6 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -33,7 +32,10 @@ from restate_node.types.ids import (
     loglet_log,
     loglet_segment,
 )
-from restate_node.types.log_messages import (
+from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.log.records import RecordBatch, pack
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.log import (
     Digest,
     DigestEntry,
     GetChecksums,
@@ -49,8 +51,6 @@ from restate_node.types.log_messages import (
     Trimmed,
     WaitForTail,
 )
-from restate_node.types.offsets import LogletOffset
-from restate_node.types.records import RecordBatch, pack
 
 LOGLET = LogletId(7)
 SEQUENCER = GenerationalNodeId(PlainNodeId(1), 1)

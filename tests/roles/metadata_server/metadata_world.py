@@ -19,6 +19,7 @@ from restate_node.runtime.simulated.medium import DiskOptions, SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
+from restate_node.types.messages.metadata import Executed, MetadataServerPhase
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import (
     NODES_CONFIGURATION_KEY,
@@ -27,9 +28,9 @@ from restate_node.types.metadata_kv import (
     RequestId,
     VersionedValue,
 )
-from restate_node.types.metadata_messages import Executed, MetadataServerPhase
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
-from restate_node.types.options import MetadataClientOptions, MetadataServerOptions
+from restate_node.types.options.metadata_client import MetadataClientOptions
+from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.storage_codec import encode_shape
 

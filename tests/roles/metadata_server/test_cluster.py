@@ -10,16 +10,16 @@ from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisi
 from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import Version
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion
-from restate_node.types.metadata_messages import (
+from restate_node.types.messages.metadata import (
     MembershipVerdict,
     MetadataServerPhase,
     RemoveFromMetadataCluster,
 )
+from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.nodes import MetadataServerState
-from restate_node.types.options import MetadataServerOptions
-from restate_node.types.schema import Schema
+from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import encode_schema
 from tests.roles.metadata_server.metadata_world import World, address, value

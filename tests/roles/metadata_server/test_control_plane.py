@@ -13,7 +13,7 @@ from restate_node.roles.metadata_server.control_plane import (
     MetadataServerHandlers,
 )
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import common_pb2, metadata_pb2
 from restate_node.wire.pb import metadata_proxy_svc_pb2 as proxy_pb2
 from restate_node.wire.pb import metadata_server_svc_pb2 as server_pb2

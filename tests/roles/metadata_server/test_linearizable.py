@@ -20,7 +20,7 @@ from restate_node.sim.linearizability import (
 )
 from restate_node.types.ids import Version
 from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion
-from restate_node.types.options import MetadataServerOptions
+from restate_node.types.options.metadata_server import MetadataServerOptions
 from tests.roles.metadata_server.metadata_world import Machine, World, value
 
 HOSTS = ("n1", "n2", "n3")

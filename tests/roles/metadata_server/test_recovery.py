@@ -17,12 +17,12 @@ from restate_node.roles.metadata_server.recovery import (
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.types.grpc_status import GrpcError
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
-from restate_node.types.logs import Logs
+from restate_node.types.log.chains import Logs
+from restate_node.types.messages.grpc_status import GrpcError
+from restate_node.types.messages.metadata import MembershipVerdict, MetadataServerPhase
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
-from restate_node.types.metadata_messages import MembershipVerdict, MetadataServerPhase
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.logs import decode_logs, encode_logs

@@ -4,13 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
-from worker_world import P0, Worker, World
-
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.sim.workloads.tiny_sdk import Handler, served
+from restate_node.types.execution.invocations import Invocation, RawInvocationId, Retention, raw_id
+from restate_node.types.execution.schema import (
+    Deployment,
+    HandlerDefaults,
+    HttpVersion,
+    ProtocolMode,
+    Schema,
+)
+from restate_node.types.execution.schema import Handler as HandlerSchema
+from restate_node.types.execution.schema import Service as ServiceSchema
+from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.introspection import SYS_INVOCATION
-from restate_node.types.invocation_messages import (
+from restate_node.types.messages.invocations import (
     Attached,
     AttachInvocation,
     ReadRows,
@@ -18,26 +27,9 @@ from restate_node.types.invocation_messages import (
     SubmitInvocation,
     Submitted,
 )
-from restate_node.types.invocations import (
-    Invocation,
-    RawInvocationId,
-    Retention,
-    raw_id,
-)
-from restate_node.types.options import (
-    InvocationRetryOptions,
-)
+from restate_node.types.options.retry import InvocationRetryOptions
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.schema import (
-    Deployment,
-    HandlerDefaults,
-    HttpVersion,
-    ProtocolMode,
-    Schema,
-)
-from restate_node.types.schema import Handler as HandlerSchema
-from restate_node.types.schema import Service as ServiceSchema
-from restate_node.types.targets import Target, TargetKind
+from tests.roles.worker.worker_world import P0, Worker, World
 
 URI = "http://service:9080"
 DAY_MS = 24 * 60 * 60 * 1000

@@ -7,20 +7,20 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from worker_world import P0, World, run
 
 from restate_node.types.ids import INVALID_VERSION, GenerationalNodeId, PartitionId
-from restate_node.types.nodes import NodesConfiguration, WorkerState
-from restate_node.types.partitions import PartitionTable
-from restate_node.types.processor_messages import (
+from restate_node.types.messages.processors import (
     Assignment,
     ControlProcessors,
     GetNodeState,
     NodeState,
     RunMode,
 )
+from restate_node.types.nodes import NodesConfiguration, WorkerState
+from restate_node.types.partitions import PartitionTable
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metadata_key
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
+from tests.roles.worker.worker_world import P0, World, run
 
 P1 = PartitionId(1)
 

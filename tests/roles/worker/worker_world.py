@@ -23,7 +23,7 @@ from restate_node.roles.worker.context import LeadershipListeners, Neighbours, W
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.manager import PartitionManager
-from restate_node.roles.worker.snapshot_repository import (
+from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
     RepositoryPlace,
     SnapshotRepository,
@@ -39,10 +39,9 @@ from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.sim.state_hash import state_hash
-from restate_node.types import records
+from restate_node.sim.probes.state_hash import state_hash
 from restate_node.types.data_format import HIGHEST_FORMAT
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -51,13 +50,12 @@ from restate_node.types.ids import (
     PlainNodeId,
     Version,
 )
-from restate_node.types.metadata_kv import VersionedValue
-from restate_node.types.nodes import Node, NodesConfiguration, Role
-from restate_node.types.offsets import LogTail, Lsn, TailState
-from restate_node.types.options import WorkerOptions
-from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.partitions import EpochMetadata, KeyRange, Partition, PartitionTable
-from restate_node.types.processor_messages import (
+from restate_node.types.log import records
+from restate_node.types.log.offsets import LogTail, Lsn, TailState
+from restate_node.types.log.records import RECORD_BYTES_MAX, RecordBatch
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.processors import (
     Assignment,
     ControlAccepted,
     ControlProcessors,
@@ -70,9 +68,11 @@ from restate_node.types.processor_messages import (
     ReplayStatus,
     SnapshotCreated,
 )
-from restate_node.types.records import RECORD_BYTES_MAX, RecordBatch
-from restate_node.types.replication import ReplicationProperty
-from restate_node.types.schema import HandlerDefaults, Schema
+from restate_node.types.metadata_kv import VersionedValue
+from restate_node.types.nodes import Node, NodesConfiguration, Role
+from restate_node.types.options.worker import WorkerOptions
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partitions import EpochMetadata, KeyRange, Partition, PartitionTable
 from restate_node.types.wal import Envelope
 from restate_node.wire import journal_codec, service_control
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metadata_key
@@ -205,7 +205,7 @@ class MemoryAppender:
 
 
 class MemoryLogs:
-    """The Log of `roles.worker.log`, for all nodes."""
+    """The Log of `roles.worker.replica.log`, for all nodes."""
 
     def __init__(self) -> None:
         self.logs: dict[LogId, MemoryLog] = {}

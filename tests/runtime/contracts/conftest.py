@@ -18,22 +18,21 @@ from pathlib import Path
 import pytest
 
 from restate_node.runtime.ports import Clock, Disk, FrameLimits, ObjectStore, Transport
-from restate_node.runtime.real.certificates import Certificates
 from restate_node.runtime.real.clock import RealClock
-from restate_node.runtime.real.data_plane import DataPlane, DataPlaneOptions
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.objects.file import FileObjects
 from restate_node.runtime.real.objects.s3 import S3Objects
-from restate_node.runtime.real.tls import TlsCalls
+from restate_node.runtime.real.sockets.certificates import Certificates
+from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
+from restate_node.runtime.real.sockets.tls import TlsCalls
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.objects import ObjectOptions, SimBucket
-from restate_node.types.tls_options import TlsOptions
+from restate_node.types.options.tls import TlsOptions
 from tests.runtime.authority import Authority
-
-from .s3_service import create_bucket, s3_service
+from tests.runtime.contracts.s3_service import create_bucket, s3_service
 
 ZEROS = 5000
 """Smaller than the data that a test writes after its last sync."""

@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from restate_node.runtime.real.objects.s3_client import S3Client
-from restate_node.types.options import RetryOptions, SnapshotOptions
+from restate_node.types.options.retry import RetryOptions
+from restate_node.types.options.snapshots import SnapshotOptions
 
 OPTIONS = SnapshotOptions(
     aws_region="eu-central-1",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.runtime.real.data_plane import DataPlane
 from restate_node.runtime.real.processes import Inheritance
+from restate_node.runtime.real.sockets.data_plane import DataPlane
 
 
 class SeedTeller:

@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from restate_node.runtime.ports import FILE_PIECE_BYTES_MAX, Disk, FileEntry, StoreError, Write
-
-from .conftest import Machine
+from tests.runtime.contracts.conftest import Machine
 
 
 async def test_a_file_is_replaced_whole_and_survives_reopening(machine: Machine) -> None:

@@ -18,8 +18,7 @@ from restate_node.runtime.ports import (
     PutCondition,
     Unconditional,
 )
-
-from .conftest import Bucket
+from tests.runtime.contracts.conftest import Bucket
 
 MEBIBYTE = 1024 * 1024
 

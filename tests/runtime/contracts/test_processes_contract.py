@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from restate_node.runtime.ports import Swimlane, Unreachable
-from restate_node.runtime.real.data_plane import DataPlane
 from restate_node.runtime.real.processes import RealProcesses
+from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.simulated.loop import simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.processes import SimProcesses

@@ -15,9 +15,14 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
     fetch,
 )
+from tests.runtime.contracts.service_places import (
+    CONNECTED_PLACES,
+    DUPLEX_PLACES,
+    PIECE,
+    PLACES,
+    Place,
+)
 from tests.runtime.service_servers import limited
-
-from .service_places import CONNECTED_PLACES, DUPLEX_PLACES, PIECE, PLACES, Place
 
 
 @pytest.fixture(params=PLACES, ids=lambda opened: opened.__name__)

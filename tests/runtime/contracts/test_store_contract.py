@@ -8,8 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from restate_node.runtime.ports import KeyValueStore, StoreError, StoreLocked, StoreOptions
-
-from .conftest import Machine
+from tests.runtime.contracts.conftest import Machine
 
 FAMILIES = ("data", "metadata")
 

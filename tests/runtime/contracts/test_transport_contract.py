@@ -8,8 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from restate_node.runtime.ports import FrameConnection, Swimlane, Unreachable
-
-from .conftest import FRAME_LIMITS, Link
+from tests.runtime.contracts.conftest import FRAME_LIMITS, Link
 
 
 class Inbox:

@@ -7,7 +7,7 @@ from typing import assert_never
 from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.machine import Machine
 from restate_node.types import textual_ids
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Caller,
     Invocation,
     Origin,
@@ -15,8 +15,8 @@ from restate_node.types.invocations import (
     partition_key_of_id,
     raw_id,
 )
-from restate_node.types.journal import Entry
-from restate_node.types.journal_commands import (
+from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.journal_commands import (
     Attach,
     Call,
     IdempotentTarget,
@@ -24,13 +24,13 @@ from restate_node.types.journal_commands import (
     SendSignal,
     WorkflowTarget,
 )
+from restate_node.types.execution.scopes import parse_limit_key
+from restate_node.types.execution.targets import Target
 from restate_node.types.partition_keys import (
     partition_key_of_idempotency_key,
     partition_key_of_key,
     partition_key_of_scope,
 )
-from restate_node.types.scopes import parse_limit_key
-from restate_node.types.targets import Target
 from restate_node.types.wal import AttachTo, Callee, Invoke, Notify
 
 

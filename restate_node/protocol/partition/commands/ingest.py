@@ -3,7 +3,7 @@
     Ingest ─▶ drop known offsets ─┬─────────────────────────────▶ Invoke
                                   └▶ backlog ─▶ DrainBacklog ───▶ Invoke
 
-The leader decides which calls wait and for how long (`roles.worker.ingestion`).
+The leader decides which calls wait and for how long (`roles.worker.leader.ingestion`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.backlog_table import pop, push, read_backlog
 from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew
 from restate_node.protocol.partition.machine import Machine
-from restate_node.types.invocations import Invocation, partition_key_of_id
+from restate_node.types.execution.invocations import Invocation, partition_key_of_id
 from restate_node.types.wal import DrainBacklog, Ingest, Invoke
 
 CHUNK_CALLS_MAX: Final = 64

@@ -32,9 +32,9 @@ from restate_node.protocol.partition.timer_table import (
     read_timer,
     without_timer,
 )
-from restate_node.types.invocation_messages import ControlStatus
-from restate_node.types.invocations import NOT_FOUND
-from restate_node.types.journal import CANCEL_SIGNAL, MessageType, SignalIndex
+from restate_node.types.execution.invocations import NOT_FOUND
+from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
+from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
     AttachTo,
     FireTimer,

@@ -28,8 +28,7 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Machine
-from restate_node.types.invocation_messages import Control, ControlStatus
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,
     Failure,
@@ -37,14 +36,15 @@ from restate_node.types.invocations import (
     Retention,
     partition_key_of_id,
 )
-from restate_node.types.journal import (
+from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
     CompletionId,
     Entry,
     MessageType,
     SignalIndex,
 )
-from restate_node.types.journal_commands import Call
+from restate_node.types.execution.journal_commands import Call
+from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.wal import Operate, Pinned, Terminate
 
 

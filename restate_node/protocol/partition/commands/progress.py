@@ -33,8 +33,8 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Machine
-from restate_node.types.invocations import RawInvocationId, Success
-from restate_node.types.journal import Entry, is_notification
+from restate_node.types.execution.invocations import RawInvocationId, Success
+from restate_node.types.execution.journal import Entry, is_notification
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,

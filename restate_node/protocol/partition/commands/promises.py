@@ -11,9 +11,9 @@ from restate_node.protocol.partition.promise_table import (
     read_promise,
     write_promise,
 )
-from restate_node.types.invocations import Failure, RawInvocationId
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.journal_commands import CompletePromise, GetPromise, PeekPromise
+from restate_node.types.execution.invocations import Failure, RawInvocationId
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.journal_commands import CompletePromise, GetPromise, PeekPromise
 
 ALREADY_COMPLETED = Failure(409, "promise was already completed")
 

@@ -20,15 +20,15 @@ from restate_node.protocol.partition.commands.invoke import begin
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_table import JournalRow, journal_of
 from restate_node.protocol.partition.machine import Machine
-from restate_node.types.invocation_messages import ControlStatus
-from restate_node.types.invocations import (
+from restate_node.types.execution.invocations import (
     Invocation,
     Origin,
     RawInvocationId,
     partition_key_of_id,
 )
-from restate_node.types.journal import CompletionId, is_command, is_notification
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.journal import CompletionId, is_command, is_notification
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import Operate, Pinned
 
 

@@ -26,9 +26,9 @@ from restate_node.protocol.partition.schedule_table import (
 from restate_node.protocol.partition.timer_table import Timer, TimerKind, read_timer, without_timer
 from restate_node.protocol.schedules.runs import invocation_of, seed_of
 from restate_node.types import wal
-from restate_node.types.invocations import partition_key_of_id
-from restate_node.types.journal import CANCEL_SIGNAL, SignalIndex
-from restate_node.types.schedules import (
+from restate_node.types.execution.invocations import partition_key_of_id
+from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
+from restate_node.types.execution.schedules import (
     ChangeStatus,
     Create,
     Delete,

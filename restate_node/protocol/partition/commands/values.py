@@ -23,7 +23,7 @@ from restate_node.protocol.partition.value_table import (
     with_piece,
     without_value,
 )
-from restate_node.types.large_values import Piece, Reference
+from restate_node.types.execution.large_values import Piece, Reference
 from restate_node.types.wal import Dedup, KeepPiece, PartitionProducer, SendingRun
 
 

@@ -10,8 +10,8 @@ from restate_node.protocol.partition.invocation_table import InvocationRecord, S
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.queue_table import read_lock
 from restate_node.protocol.partition.tables import TableReader
-from restate_node.types.invocations import RawInvocationId, id_text
-from restate_node.types.rules import queue_id_text
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.rules import queue_id_text
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
     qr | pattern        Limits
 
-The leader copies them from the rule book through the log (`roles.worker.rule_feed`), so all
+The leader copies them from the rule book through the log (`roles.worker.leader.rule_feed`), so all
 replicas change a limit at the same record.
 """
 
@@ -22,7 +22,7 @@ from restate_node.protocol.partition.tables import (
 )
 from restate_node.protocol.rule_book import patterns_for
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.rules import Limits
+from restate_node.types.execution.rules import Limits
 
 RULE: Final = b"qr"
 

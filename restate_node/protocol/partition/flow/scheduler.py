@@ -43,10 +43,14 @@ from restate_node.protocol.partition.flow.tree import (
 from restate_node.protocol.partition.tables import Mutation, rows_between, successor
 from restate_node.protocol.partition.timer_table import Timer, TimerKind, without_timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction
-from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, partition_key_of_id
-from restate_node.types.rules import Limits
-from restate_node.types.scopes import levels_of
-from restate_node.types.targets import Target
+from restate_node.types.execution.invocations import (
+    RAW_ID_BYTES,
+    RawInvocationId,
+    partition_key_of_id,
+)
+from restate_node.types.execution.rules import Limits
+from restate_node.types.execution.scopes import levels_of
+from restate_node.types.execution.targets import Target
 
 STEPS_MAX: Final = 32
 """The most starts, and reviews of counters, in one record. All replicas MUST use the same value."""

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.types.rules import Rate
+from restate_node.types.execution.rules import Rate
 
 SLACK_MS: Final = 20
 PERIOD_MS: Final = {"second": 1000, "minute": 60_000, "hour": 3_600_000}

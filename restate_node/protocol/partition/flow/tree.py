@@ -28,8 +28,8 @@ from restate_node.protocol.partition.tables import (
     successor,
 )
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.invocations import RAW_ID_BYTES, RawInvocationId, raw_id
-from restate_node.types.rules import Limits
+from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, raw_id
+from restate_node.types.execution.rules import Limits
 from restate_node.types.textual_ids import digest_of
 from restate_node.types.wal import BackingOff
 

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.roles.admin.cluster_state import AliveNode, ClusterState, NodeEntry
+from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterState, NodeEntry
 from restate_node.types.ids import PartitionId
-from restate_node.types.logs import Chain, Logs, ReplicatedSegment
+from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment
+from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.processor_messages import ReplayStatus, RunMode
 
 
 def cluster_map(

@@ -11,9 +11,9 @@ from typing import Final
 
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.types.cluster_tables import CONFIG
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import GenerationalNodeId
-from restate_node.types.node_row_messages import NodeRows, ReadNodeRows
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.nodes import Role
 
 TIMEOUT_S: Final = 0.5

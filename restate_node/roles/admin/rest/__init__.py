@@ -1,0 +1,1 @@
+"""The admin API over HTTP: routes, their JSON, and the OpenAPI document."""

@@ -56,8 +56,8 @@ from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.watch import Watch
+from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.nodes import NodesConfiguration
-from restate_node.types.schema import HandlerDefaults
 
 Scope: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]

@@ -41,8 +41,8 @@ from restate_node.roles.admin.rest.views import (
 )
 from restate_node.runtime.service_addresses import parse_service_uri
 from restate_node.runtime.steps import run_steps
-from restate_node.types.function_arns import is_arn, parse_function_arn, parse_role_arn
-from restate_node.types.schema import Deployment, HandlerDefaults, HttpVersion
+from restate_node.types.execution.function_arns import is_arn, parse_function_arn, parse_role_arn
+from restate_node.types.execution.schema import Deployment, HandlerDefaults, HttpVersion
 from restate_node.types.steps import mapped
 from restate_node.types.textual_ids import IdKind, parse_id
 from restate_node.wire.storage_codec import CodecError

@@ -30,10 +30,10 @@ from restate_node.roles.admin.invocation_control import ControlRequest, PinnedSe
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.runtime.watch import Watch
-from restate_node.types.attempts import PROTOCOL_VERSION_MAX
-from restate_node.types.invocation_messages import Control, Controlled, ControlStatus
-from restate_node.types.invocations import RawInvocationId, id_text, parse_id_text
-from restate_node.types.schema import Deployment, Schema
+from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
+from restate_node.types.execution.invocations import RawInvocationId, id_text, parse_id_text
+from restate_node.types.execution.schema import Deployment, Schema
+from restate_node.types.messages.invocations import Control, Controlled, ControlStatus
 from restate_node.types.textual_ids import IdKind, parse_id
 
 _Options: TypeAlias = Mapping[str, str]

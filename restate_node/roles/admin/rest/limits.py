@@ -14,7 +14,7 @@ from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, R
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.paths import serves
-from restate_node.types.rules import Rule, parse_queue_id
+from restate_node.types.execution.rules import Rule, parse_queue_id
 from restate_node.wire.storage_codec import CodecError
 
 

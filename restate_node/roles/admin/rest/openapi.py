@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from restate_node.roles.admin.rest.views import input_content_type
-from restate_node.types.schema import Body, Handler, NoBody, Service
-from restate_node.types.targets import TargetKind
+from restate_node.types.execution.schema import Body, Handler, NoBody, Service
+from restate_node.types.execution.targets import TargetKind
 
 _JSON: Final = "application/json"
 _TAGS: Final = {

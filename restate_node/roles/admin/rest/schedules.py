@@ -13,7 +13,7 @@ from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
-from restate_node.types.schedule_documents import (
+from restate_node.types.execution.schedule_documents import (
     NewSchedule,
     SchedulePage,
     ScheduleRun,

@@ -27,9 +27,9 @@ from restate_node.roles.admin.rest.views import (
     service_views,
 )
 from restate_node.runtime.steps import run_steps
-from restate_node.types.offsets import Lsn
-from restate_node.types.schema import Deployment, HandlerDefaults, Schema, Service
-from restate_node.types.scopes import BadScope, parse_scope
+from restate_node.types.execution.schema import Deployment, HandlerDefaults, Schema, Service
+from restate_node.types.execution.scopes import BadScope, parse_scope
+from restate_node.types.log.offsets import Lsn
 
 _Byte = Annotated[int, msgspec.Meta(ge=0, le=255)]
 

@@ -29,8 +29,7 @@ from restate_node.roles.admin.rest.view_types import (
     ServiceView,
 )
 from restate_node.types.durations import duration_text
-from restate_node.types.options import InvocationRetryOptions
-from restate_node.types.schema import (
+from restate_node.types.execution.schema import (
     Body,
     ContentPattern,
     Deployment,
@@ -43,8 +42,9 @@ from restate_node.types.schema import (
     RetryOverrides,
     Service,
 )
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.options.retry import InvocationRetryOptions
 from restate_node.types.steps import Steps, mapped
-from restate_node.types.targets import ServiceType, TargetKind
 from restate_node.types.timestamps import moment_text
 
 _HANDLER_TYPES = {

@@ -17,12 +17,11 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
-from restate_node.roles.admin.cluster_state import ClusterStateCollector
-from restate_node.roles.admin.epochs import read_epochs
-from restate_node.roles.admin.liveness import Liveness
+from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
+from restate_node.roles.admin.controller.epochs import read_epochs
+from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.sources import Missing, Restriction, RowScan, RowsUnavailable
 from restate_node.types import cluster_tables as tables
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -32,11 +31,12 @@ from restate_node.types.ids import (
     plain_text,
 )
 from restate_node.types.introspection import SqlTable
-from restate_node.types.logs import InMemorySegment, ReplicatedSegment, SealMarker, Segment
-from restate_node.types.node_row_messages import NodeRows, ReadNodeRows
+from restate_node.types.log.chains import InMemorySegment, ReplicatedSegment, SealMarker, Segment
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
+from restate_node.types.messages.processors import ProcessorStatus
 from restate_node.types.nodes import Node, Role
 from restate_node.types.partitions import EpochMetadata, Partition, ReplicaSetConfiguration
-from restate_node.types.processor_messages import ProcessorStatus
 from restate_node.wire.storage_codec import CodecError
 
 NODE_TIMEOUT_S: Final = 5.0

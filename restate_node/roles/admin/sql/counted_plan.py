@@ -32,7 +32,7 @@ from restate_node.types.introspection import (
     SYS_INVOCATION_STATUS,
     SqlTable,
 )
-from restate_node.types.invocation_messages import Reading
+from restate_node.types.messages.invocations import Reading
 
 NUMBER: Final = "number of rows"
 _TOP: Final = frozenset(["Projection", "SubqueryAlias", "Filter", "Sort", "Limit"])

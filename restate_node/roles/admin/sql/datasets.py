@@ -30,7 +30,7 @@ from restate_node.roles.admin.sql.plan_shape import First
 from restate_node.roles.admin.sql.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES, SqlTable
-from restate_node.types.invocation_messages import Reading
+from restate_node.types.messages.invocations import Reading
 
 READ_FOR_FIRST_MAX: Final = 20_000
 """The rows that a scan reads to find the first ones that pass a filter. Beyond this, it is cheaper

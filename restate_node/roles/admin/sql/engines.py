@@ -10,14 +10,14 @@ from collections.abc import Callable
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
-from restate_node.roles.admin.liveness import Liveness
+from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
 from restate_node.roles.admin.sql.engine import QueryEngine, QueryLimits, QueryMemory
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.sql.user_catalog import ReadRules, UserRows
 from restate_node.types.cluster_tables import CLUSTER_TABLES
+from restate_node.types.execution.schema import Schema
 from restate_node.types.introspection import USER_TABLES
-from restate_node.types.schema import Schema
 
 
 def user_engine(

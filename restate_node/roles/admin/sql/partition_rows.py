@@ -17,15 +17,15 @@ from msgspec.structs import replace
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import cluster_format
-from restate_node.roles.admin.liveness import Liveness
+from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan, RowsUnavailable
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.data_format import Format
-from restate_node.types.fabric import RpcFailure
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.introspection import FLOW_TABLES, PARTITION_TABLES, SqlTable
-from restate_node.types.invocation_messages import Bounds, ReadBounds, Reading, ReadRows, Rows
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.invocations import Bounds, ReadBounds, Reading, ReadRows, Rows
 
 PAGE_TIMEOUT_S: Final = 5.0
 PAGE_DEADLINE_S: Final = 10.0

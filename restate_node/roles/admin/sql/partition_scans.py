@@ -30,7 +30,7 @@ from restate_node.roles.admin.sql.sources import Missing, OnlyByKey, Restriction
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SqlTable
-from restate_node.types.invocation_messages import Reading, ReadRows, Rows
+from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import PartitionTable
 
 PAGES_AT_ONCE_MAX: Final = 8

@@ -19,7 +19,7 @@ from restate_node.roles.admin.sql.errors import (
 )
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.sources import Missing
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 
 

@@ -15,10 +15,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from restate_node.roles.admin.sql.sources import Restriction, Times
+from restate_node.types.execution.invocations import (
+    RawInvocationId,
+    parse_id_text,
+    partition_key_of_id,
+)
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import LISTED_TABLES, SqlTable
-from restate_node.types.invocation_messages import Reading, ReadRows
-from restate_node.types.invocations import RawInvocationId, parse_id_text, partition_key_of_id
+from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.partitions import PartitionTable
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from restate_node.types.introspection import SqlTable
-from restate_node.types.invocation_messages import Reading
+from restate_node.types.messages.invocations import Reading
 
 
 @dataclass(frozen=True, slots=True)

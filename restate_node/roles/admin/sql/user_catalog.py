@@ -18,6 +18,8 @@ from restate_node.roles.admin.sql.sources import (
     RowSource,
     RowsUnavailable,
 )
+from restate_node.types.execution.rules import Rule, RuleBook
+from restate_node.types.execution.schema import Deployment, Schema, Service
 from restate_node.types.introspection import (
     SYS_DEPLOYMENT,
     SYS_RULES,
@@ -25,8 +27,6 @@ from restate_node.types.introspection import (
     Source,
     SqlTable,
 )
-from restate_node.types.rules import Rule, RuleBook
-from restate_node.types.schema import Deployment, Schema, Service
 from restate_node.wire.storage_codec import CodecError
 
 PAGE_RULES_MAX: Final = 1024

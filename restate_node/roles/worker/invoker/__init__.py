@@ -1,0 +1,1 @@
+"""Runs the handlers of invocations at a leader: an invoker has runs, and a run makes attempts."""

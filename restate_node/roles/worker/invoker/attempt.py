@@ -43,15 +43,15 @@ from restate_node.runtime.services import (
     ResponseHead,
     ServiceError,
 )
-from restate_node.types.attempts import (
+from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     AttemptFailure,
     ErrorCode,
     FailureBehavior,
 )
-from restate_node.types.journal import AwaitPoint, Entry
-from restate_node.types.journal_commands import Call
-from restate_node.types.large_values import Piece, Reference, new_reference
+from restate_node.types.execution.journal import AwaitPoint, Entry
+from restate_node.types.execution.journal_commands import Call
+from restate_node.types.execution.large_values import Piece, Reference, new_reference
 from restate_node.types.wal import (
     AttemptProgress,
     Completed,

@@ -18,10 +18,10 @@ from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Attributes, Span, SpanEvent
-from restate_node.types.attempts import AttemptFailure, MalformedMessage
 from restate_node.types.data_format import Format
-from restate_node.types.journal import CompletionId, Entry, MessageType, is_command
-from restate_node.types.trace_context import InvocationTrace, hex_id
+from restate_node.types.execution.attempts import AttemptFailure, MalformedMessage
+from restate_node.types.execution.journal import CompletionId, Entry, MessageType, is_command
+from restate_node.types.execution.trace_context import InvocationTrace, hex_id
 from restate_node.types.wal import AttemptProgress, Completed, ProposedEntry, Suspended
 from restate_node.wire.journal_texts import command_type
 from restate_node.wire.service_commands import command_name

@@ -10,21 +10,21 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from restate_node.types.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.data_format import Format
-from restate_node.types.invocations import raw_id
-from restate_node.types.journal import MessageType
-from restate_node.types.journal_commands import (
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
+from restate_node.types.execution.invocations import raw_id
+from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.journal_commands import (
     Attach,
     Call,
     IdempotentTarget,
     Meaning,
     WorkflowTarget,
 )
+from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
+from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope, parse_limit_key, parse_scope
+from restate_node.types.execution.targets import ServiceType, Target, TargetKind
 from restate_node.types.partition_keys import SERVICE_BUCKETS
-from restate_node.types.schema import HandlerDefaults, ResolvedHandler, Schema
-from restate_node.types.scopes import NOT_UPGRADED, BadScope, parse_limit_key, parse_scope
-from restate_node.types.targets import ServiceType, Target, TargetKind
 from restate_node.types.wal import Callee
 
 

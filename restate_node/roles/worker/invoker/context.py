@@ -15,7 +15,7 @@ from restate_node.protocol.invocation.session import ServiceCodec, SessionOption
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.roles.worker.invoker.place import AttemptPlace, Places
 from restate_node.roles.worker.invoker.slots import Slots
-from restate_node.roles.worker.partition_store import PartitionStore
+from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
@@ -24,13 +24,13 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.attempts import SessionBegin
 from restate_node.types.data_format import HIGHEST_FORMAT
-from restate_node.types.invocations import RawInvocationId
-from restate_node.types.large_values import Piece
-from restate_node.types.options import InvokerOptions
+from restate_node.types.execution.attempts import SessionBegin
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.schema import HandlerDefaults, Schema
+from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.schema import HandlerDefaults, Schema
 from restate_node.types.wal import AttemptProgress, SendingRun
 
 

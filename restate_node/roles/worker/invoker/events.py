@@ -15,7 +15,7 @@ from restate_node.protocol.partition.journal_events import (
     PAUSED,
     TRANSIENT_ERROR,
 )
-from restate_node.types.attempts import AttemptFailure
+from restate_node.types.execution.attempts import AttemptFailure
 from restate_node.types.wal import JournalEvent
 from restate_node.wire.journal_texts import command_type
 

@@ -23,10 +23,10 @@ from restate_node.protocol.partition.effects import RunInvocation, Stored
 from restate_node.protocol.partition.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
-from restate_node.roles.worker.observer import InvocationObserver
+from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types import metrics
-from restate_node.types.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId
 
 
 class Invoker:

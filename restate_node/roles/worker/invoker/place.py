@@ -20,8 +20,8 @@ from restate_node.runtime.services import (
     ResponseHead,
 )
 from restate_node.runtime.watch import Watch
-from restate_node.types import schema as registered
-from restate_node.types.attempts import (
+from restate_node.types.execution import schema as registered
+from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,
@@ -29,15 +29,15 @@ from restate_node.types.attempts import (
     AttemptFailure,
     ErrorCode,
 )
-from restate_node.types.invocations import RawInvocationId, id_text
-from restate_node.types.schema import (
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.schema import (
     Deployment,
     HandlerDefaults,
     ProtocolMode,
     ResolvedHandler,
     Schema,
 )
-from restate_node.types.targets import Target
+from restate_node.types.execution.targets import Target
 from restate_node.types.wal import Pinned
 
 CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"

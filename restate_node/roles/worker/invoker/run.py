@@ -48,17 +48,17 @@ from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
     trace_headers,
 )
-from restate_node.roles.worker.observer import InvocationObserver
+from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.services import Headers
-from restate_node.types.attempts import (
+from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     AttemptFailure,
     ErrorCode,
     SessionBegin,
 )
-from restate_node.types.invocations import Failure, RawInvocationId, id_text
-from restate_node.types.journal import Entry, MessageType
-from restate_node.types.large_values import MARK, PIECE_BYTES, Piece
+from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.large_values import MARK, PIECE_BYTES, Piece
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,

@@ -15,7 +15,7 @@ from restate_node.protocol.partition.value_table import ValueDeleted, large_valu
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.services import Exchange
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.large_values import MARK, PIECE_BYTES
+from restate_node.types.execution.large_values import MARK, PIECE_BYTES
 from restate_node.wire.service_pieces import frames_with_values
 
 BACKLOG_BYTES_MAX: Final = 1024 * 1024

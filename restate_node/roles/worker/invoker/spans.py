@@ -23,8 +23,12 @@ from restate_node.roles.worker.invoker.context import Services
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Span, Step, enter_trace
-from restate_node.types.invocations import Failure, Origin, Outcome, RawInvocationId
-from restate_node.types.trace_context import TRACE_HEADERS, InvocationTrace, parse_span_context
+from restate_node.types.execution.invocations import Failure, Origin, Outcome, RawInvocationId
+from restate_node.types.execution.trace_context import (
+    TRACE_HEADERS,
+    InvocationTrace,
+    parse_span_context,
+)
 from restate_node.wire.service_commands import input_headers
 
 HEADERS_SEARCHED_BYTES: Final = 16 * 1024

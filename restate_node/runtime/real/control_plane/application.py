@@ -27,7 +27,7 @@ import structlog
 from restate_node.runtime.real.asgi import Message, Receive, Send
 from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
-from restate_node.types.grpc_status import StatusCode
+from restate_node.types.messages.grpc_status import StatusCode
 
 logger = structlog.get_logger(__name__)
 

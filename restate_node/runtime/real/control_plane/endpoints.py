@@ -34,7 +34,7 @@ from restate_node.runtime.real.control_plane.handlers import (
     StreamHandler,
     UnaryHandler,
 )
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 
 logger = structlog.get_logger(__name__)
 

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeAlias
 
-from restate_node.types.grpc_methods import Request, Response, StreamMethod, UnaryMethod
+from restate_node.types.messages.grpc_methods import Request, Response, StreamMethod, UnaryMethod
 
 TIMEOUT_MS_DEFAULT = 30_000
 

@@ -54,7 +54,7 @@ from restate_node.runtime.real.objects.s3_client import Call, Client, S3Client
 from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.tasks import task_group
-from restate_node.types.options import SnapshotOptions
+from restate_node.types.options.snapshots import SnapshotOptions
 
 logger = structlog.get_logger(__name__)
 

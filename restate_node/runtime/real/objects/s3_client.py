@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from restate_node.runtime.real.aws_session import open_session
 from restate_node.runtime.real.aws_thread import AwsThread
-from restate_node.types.options import SnapshotOptions
+from restate_node.types.options.snapshots import SnapshotOptions
 
 CONNECT_SECONDS_MAX: Final = 5
 SILENCE_SECONDS_MAX: Final = 30

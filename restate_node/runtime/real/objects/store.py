@@ -9,7 +9,7 @@ from typing import assert_never
 from restate_node.runtime.ports import ObjectStore
 from restate_node.runtime.real.objects.file import FileObjects
 from restate_node.runtime.real.objects.s3 import S3Objects
-from restate_node.types.options import SnapshotOptions
+from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.snapshots import BucketDestination, DirectoryDestination, parse_destination
 
 

@@ -13,7 +13,6 @@ import socket
 import ssl
 from typing import cast
 
-from restate_node.runtime.real.keep_alive import keep_alive
 from restate_node.runtime.real.services.http1 import Http1Connection
 from restate_node.runtime.real.services.http2 import Http2Connection
 from restate_node.runtime.real.services.stream import (
@@ -22,6 +21,7 @@ from restate_node.runtime.real.services.stream import (
     ServiceConnection,
     ServiceTransportOptions,
 )
+from restate_node.runtime.real.sockets.keep_alive import keep_alive
 from restate_node.runtime.service_addresses import is_forbidden
 from restate_node.runtime.services import FailureCause, HttpVersion, ServiceUnreachable
 

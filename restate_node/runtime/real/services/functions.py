@@ -46,7 +46,7 @@ from restate_node.runtime.services import (
     ServiceError,
     ServiceUnreachable,
 )
-from restate_node.types.function_arns import FunctionArn, parse_function_arn
+from restate_node.types.execution.function_arns import FunctionArn, parse_function_arn
 
 EVENT_BYTES_MAX: Final = 6 * 1024 * 1024
 """The largest request that AWS accepts."""

@@ -28,7 +28,7 @@ import asyncio
 from collections import deque
 from typing import Final, assert_never, cast
 
-from restate_node.runtime.real.http2_codes import ErrorCode, code_name
+from restate_node.runtime.real.http.http2_codes import ErrorCode, code_name
 from restate_node.runtime.real.services.http2_client import (
     WINDOW_BYTES,
     Data,

@@ -30,8 +30,8 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from jh2 import _hazmat as hpack
 
-from restate_node.runtime.real.hpack_blocks import NO_TABLE, encode_block, is_whole
-from restate_node.runtime.real.http2_codes import ErrorCode, Flag, FrameType, Setting
+from restate_node.runtime.real.http.hpack_blocks import NO_TABLE, encode_block, is_whole
+from restate_node.runtime.real.http.http2_codes import ErrorCode, Flag, FrameType, Setting
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_BYTES_MAX: Final = 16 * 1024

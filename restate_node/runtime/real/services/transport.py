@@ -50,8 +50,8 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.summary import Summary
 from restate_node.types import metrics
-from restate_node.types.function_arns import is_arn
-from restate_node.types.options import NodeOptions
+from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger(__name__)
 

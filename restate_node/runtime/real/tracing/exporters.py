@@ -21,7 +21,7 @@ from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
-from restate_node.types.tracing_options import OtlpProtocol
+from restate_node.types.options.tracing import OtlpProtocol
 
 logger = structlog.get_logger(__name__)
 

@@ -20,7 +20,7 @@ from restate_node.roles.admin.sql.sources import (
     RowsUnavailable,
 )
 from restate_node.types.introspection import USER_TABLES, Column, ColumnType, SqlTable
-from restate_node.types.invocation_messages import Reading
+from restate_node.types.messages.invocations import Reading
 
 HERE = Path(__file__).parent
 CAPTURED_ROWS: Mapping[str, list[dict[str, Any]]] = json.loads(

@@ -6,10 +6,17 @@ import json
 from typing import Any
 
 import pytest
-from sql_world import CAPTURED_QUERIES, CAPTURED_ROWS, CapturedRows, engine_of, rows_of, whole
 
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.forms import ResultFormat
+from tests.roles.admin.sql.sql_world import (
+    CAPTURED_QUERIES,
+    CAPTURED_ROWS,
+    CapturedRows,
+    engine_of,
+    rows_of,
+    whole,
+)
 
 REPORTS = {
     "invocations list --status running,backing-off,suspended": 3,

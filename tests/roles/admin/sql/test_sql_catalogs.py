@@ -8,9 +8,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
-from sql_world import Portions, captured_rows, memory_of
 
-from restate_node.roles.admin.cluster_state import ClusterStateCollector
+from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.query_service import QueryService
@@ -18,9 +17,7 @@ from restate_node.roles.admin.sql.sources import UNRESTRICTED, Missing, RowScan,
 from restate_node.roles.admin.sql.user_catalog import UserRows
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types import cluster_tables as tables
-from restate_node.types.fabric import Peer
-from restate_node.types.gossip import Leadership
-from restate_node.types.grpc_status import GrpcError, StatusCode
+from restate_node.types.execution.targets import ServiceType
 from restate_node.types.ids import (
     LeaderEpoch,
     LogId,
@@ -31,7 +28,7 @@ from restate_node.types.ids import (
     loglet_id,
 )
 from restate_node.types.introspection import STATE, SYS_DEPLOYMENT, SYS_LOCKS, SYS_SERVICE, SqlTable
-from restate_node.types.logs import (
+from restate_node.types.log.chains import (
     Chain,
     Logs,
     ProviderConfiguration,
@@ -40,13 +37,13 @@ from restate_node.types.logs import (
     ReplicatedSegment,
     SealMarker,
 )
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import VersionedValue
-from restate_node.types.node_row_messages import NodeRows, ReadNodeRows
-from restate_node.types.nodes import NodeLocation
-from restate_node.types.offsets import Lsn
-from restate_node.types.partitions import EpochMetadata
-from restate_node.types.processor_messages import (
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
+from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
+from restate_node.types.messages.processors import (
     DetailedRunMode,
     GetNodeState,
     NodeState,
@@ -54,12 +51,15 @@ from restate_node.types.processor_messages import (
     ReplayStatus,
     RunMode,
 )
-from restate_node.types.replication import ReplicationProperty
-from restate_node.types.targets import ServiceType
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.metadata_kv import VersionedValue
+from restate_node.types.nodes import NodeLocation
+from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import encode_epoch_metadata
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 from tests.roles.admin.admin_world import HandLiveness, MemoryStore, World, life, member
+from tests.roles.admin.sql.sql_world import Portions, captured_rows, memory_of
 
 TWO = ReplicationProperty.of_nodes(2)
 

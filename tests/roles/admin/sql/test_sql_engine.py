@@ -9,12 +9,19 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from sql_world import CapturedRows, Portions, engine_of, memory_of, rows_of, whole
 
 from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused, TooManyQueries
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction, RowScan
 from restate_node.types.introspection import STATE, SqlTable
+from tests.roles.admin.sql.sql_world import (
+    CapturedRows,
+    Portions,
+    engine_of,
+    memory_of,
+    rows_of,
+    whole,
+)
 
 ROWS = [STATE.row({"service_key": str(n), "value_length": n}) for n in range(10)]
 

@@ -6,10 +6,10 @@ import json
 from typing import Any
 
 import pytest
-from sql_world import CapturedRows, Portions, engine_of, whole
 
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.types.introspection import STATE
+from tests.roles.admin.sql.sql_world import CapturedRows, Portions, engine_of, whole
 
 MOMENT = "arrow_cast({}, 'Timestamp(Millisecond, Some(\"+00:00\"))')"
 DURATION = "arrow_cast({}, 'Duration(Millisecond)')"

@@ -13,12 +13,12 @@ from restate_node.roles.admin.sql.partition_scans import PAGES_AT_ONCE_MAX, Part
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction, RowsUnavailable
 from restate_node.runtime.memory_budget import COPIES, MemoryBudget
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.types.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.gossip import Leadership
-from restate_node.types.gossip import NodeLiveness as Believed
 from restate_node.types.ids import LeaderEpoch, PartitionId
 from restate_node.types.introspection import SYS_KEYED_SERVICE_STATUS, SqlTable
-from restate_node.types.invocation_messages import Bounds, ReadBounds, ReadRows, Rows
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.gossip import NodeLiveness as Believed
+from restate_node.types.messages.invocations import Bounds, ReadBounds, ReadRows, Rows
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 TABLE = SYS_KEYED_SERVICE_STATUS

@@ -6,10 +6,10 @@ import pytest
 
 from restate_node.roles.admin.sql.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
+from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import STATE, SYS_INVOCATION
-from restate_node.types.invocation_messages import ReadRows
-from restate_node.types.invocations import id_text, raw_id
+from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
 

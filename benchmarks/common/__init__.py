@@ -1,0 +1,1 @@
+"""What all benchmarks need: processes, a directory, facts about the host, and statistics."""

@@ -1,0 +1,537 @@
+"""The connections of this tool to the cluster: any address leads to the newest metadata.
+
+    addresses of the command line ──GetIdent──▶ newest nodes configuration among the answers
+            nodes of that version ──GetIdent──▶ newest logs and partition table; a majority
+                                                must answer, stragglers are hardly waited for
+              nodes with the role ──the call──▶ one after the other until one succeeds
+
+Nodes that are not alive are skipped, because their metadata may be outdated. A node that cannot be
+reached is not asked twice in one invocation. If an address of the command line belongs to N1, it is
+used for N1 from then on: it works from the operator's machine, and the advertised address may not.
+
+With a single address, these calls connect to no other node. Commands that ask particular nodes
+(`metadata-server list-servers`, `replicated-loglet info`) dial them all the same.
+
+Invariants: at most `CALLS_MAX` calls are under way; an object is fetched once per invocation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TypeVar
+
+from google.protobuf.empty_pb2 import Empty
+
+from restate_node.ctl.client.address import Address, parse_address
+from restate_node.ctl.client.link import (
+    DEFAULT_TIMEOUTS,
+    NO_CREDENTIALS,
+    NOT_A_NODE,
+    Link,
+    Timeouts,
+)
+from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
+from restate_node.ctl.settings import Credentials
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.chains import Logs
+from restate_node.types.messages.grpc_methods import Request, Response, StreamMethod, UnaryMethod
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.nodes import Node, NodesConfiguration, Role
+from restate_node.types.partitions import PartitionTable
+from restate_node.wire.logs import decode_logs
+from restate_node.wire.nodes import decode_nodes_configuration
+from restate_node.wire.partitions import decode_partition_table
+from restate_node.wire.pb.cluster_ctrl_pb2 import (
+    ClusterStateRequest,
+    GetClusterConfigurationRequest,
+)
+from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration, ClusterState
+from restate_node.wire.pb.common_pb2 import MetadataServerStatus, NodeStatus
+from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
+from restate_node.wire.pb.node_ctl_svc_pb2 import GetMetadataRequest, IdentResponse
+from restate_node.wire.storage_codec import CodecError
+
+CALLS_MAX = 32
+"""Calls under way at once."""
+STRAGGLER_TIMEOUT_MS = 250
+"""How long the remaining nodes have for each further answer once a majority has answered."""
+ASK_AGAIN_S = 0.2
+YOUNG_S = 3
+"""The age at which a node has usually joined its cluster."""
+NOT_PROVISIONED = (
+    "the cluster appears to be not provisioned: provision it with `restatectl provision`"
+)
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+Metadata = TypeVar("Metadata", NodesConfiguration, Logs, PartitionTable)
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The identity of a node, and the connection to it."""
+
+    link: Link
+    ident: IdentResponse
+
+    @property
+    def alive(self) -> bool:
+        return self.ident.status == NodeStatus.ALIVE
+
+    @property
+    def is_young(self) -> bool:
+        """Whether the node has just started, and may join a cluster in a moment."""
+        return self.ident.status == NodeStatus.STARTING_UP and self.ident.age_s < YOUNG_S
+
+
+class Cluster:
+    """Use as `async with`; every method may raise CtlError."""
+
+    def __init__(
+        self,
+        addresses: Sequence[Address],
+        timeouts: Timeouts = DEFAULT_TIMEOUTS,
+        *,
+        single: bool = False,
+        rng: random.Random | None = None,
+        tls: Credentials = NO_CREDENTIALS,
+    ) -> None:
+        assert addresses, "at least one address is needed"
+        assert not single or len(addresses) == 1, "a single address is one address"
+        self.addresses = tuple(addresses)
+        self.single = single
+        self._timeouts = timeouts
+        self._tls = tls
+        self._rng = rng or random.Random()
+        self._links: dict[str, Link] = {}
+        self._link_of_node: dict[PlainNodeId, Link] = {}
+        self._unreachable: dict[str, CallFailed] = {}
+        self._under_way = asyncio.Semaphore(CALLS_MAX)
+        self._answers: list[Answer] = []
+        self._failures: list[CallFailed] = []
+        self._nodes: NodesConfiguration | None = None
+        self._logs: Logs | None = None
+        self._table: PartitionTable | None = None
+
+    async def __aenter__(self) -> Cluster:
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        await asyncio.gather(*(link.close() for link in self._links.values()))
+
+    # ------------------------------------------------------------ objects
+
+    async def nodes_configuration(self) -> NodesConfiguration:
+        """The newest nodes configuration of the nodes at the given addresses."""
+        if self._nodes is None:
+            answers, failures = await self.first_answers(lambda answer: not answer.is_young)
+            self._answers = answers
+            if not answers:
+                raise CtlError(failures_text("cannot reach the cluster", failures))
+            self._failures = failures
+            found = await self._newest(
+                answers, MetadataKind.NODES_CONFIGURATION, decode_nodes_configuration
+            )
+            self._nodes = found if found is not None else self._no_cluster(answers)
+        return self._nodes
+
+    async def logs(self) -> Logs:
+        """The newest logs metadata among a majority of the nodes, or among all that answer."""
+        if self._logs is None:
+            self._logs = await self._from_nodes(MetadataKind.LOGS, decode_logs)
+            if not self._logs.version:
+                raise NotProvisioned(NOT_PROVISIONED)
+        return self._logs
+
+    async def partition_table(self) -> PartitionTable:
+        """The newest partition table among a majority of the nodes, or among all that answer."""
+        if self._table is None:
+            self._table = await self._from_nodes(
+                MetadataKind.PARTITION_TABLE, decode_partition_table
+            )
+        return self._table
+
+    async def state(self, timeout_ms: int | None = None) -> ClusterState:
+        """The living nodes and their processors, as an admin node knows them."""
+        method, request = ClusterCtrlSvc.GetClusterState, ClusterStateRequest()
+        return (await self.try_each(method, request, Role.ADMIN, timeout_ms)).cluster_state
+
+    async def configuration(self) -> ClusterConfiguration:
+        """The cluster configuration, as an admin node knows it."""
+        method, request = ClusterCtrlSvc.GetClusterConfiguration, GetClusterConfigurationRequest()
+        return (await self.ask_admin(method, request)).cluster_configuration
+
+    async def first_answers(
+        self, is_enough: Callable[[Answer], bool]
+    ) -> tuple[list[Answer], list[CallFailed]]:
+        """Ask the given addresses for their identities. Nodes that have just started, or do not
+        listen yet, are asked again until the connect timeout.
+        """
+        deadline = time.monotonic() + self._timeouts.connect_ms / 1000
+        while True:
+            answers, failures = await self._idents([self.link(a) for a in self.addresses])
+            may_change = all(failure.refused for failure in failures)
+            if any(map(is_enough, answers)) or not may_change or time.monotonic() > deadline:
+                return answers, failures
+            self.forgive()
+            await asyncio.sleep(ASK_AGAIN_S)
+
+    def direct_answers(self) -> Sequence[Answer]:
+        """The identities of the nodes at the given addresses, alive or not."""
+        return self._answers
+
+    async def newest_copies(self) -> dict[MetadataKind, bytes]:
+        """For a recovery: the newest copy of each object, also from nodes that are not alive."""
+        links = [self.link(address) for address in self.addresses]
+        if self._nodes is not None and not self.single:
+            links += self._in_order(self._nodes.members())
+        answers, _ = await self._idents(list(dict.fromkeys(links)))
+        copies: dict[MetadataKind, bytes] = {}
+        for kind in MetadataKind:
+            with suppress(CallsFailed):
+                if found := await self._newest_blob(answers, kind):
+                    _, copies[kind] = found
+        return copies
+
+    # ------------------------------------------------------------ calls
+
+    def link(self, address: Address) -> Link:
+        """The connection to an address."""
+        link = self._links.get(address.target)
+        if link is None:
+            link = self._links[address.target] = Link(address, self._timeouts, self._tls)
+        return link
+
+    def link_to(self, node: Node) -> Link:
+        """The connection to a node: one that is known to lead there, or its address."""
+        known = self._link_of_node.get(node.id)
+        return known if known is not None else self.link(parse_address(node.address))
+
+    async def call(
+        self,
+        link: Link,
+        method: UnaryMethod[Request, Response],
+        request: Request,
+        timeout_ms: int | None = None,
+    ) -> Response:
+        """Call a node. Raises CallFailed, at once if the node was unreachable before."""
+        return await self._guarded(link, lambda: link.call(method, request, timeout_ms))
+
+    def forgive(self) -> None:
+        """Ask unreachable nodes again from now on: for commands that wait."""
+        self._unreachable.clear()
+
+    async def try_each(
+        self,
+        method: UnaryMethod[Request, Response],
+        request: Request,
+        role: Role | None = None,
+        timeout_ms: int | None = None,
+        *,
+        ends_at_timeout: bool = False,
+    ) -> Response:
+        """The first answer of a node with that role. MUST be safe to repeat: a node that failed
+        may have acted. `ends_at_timeout`: when one takes all the time, no other is asked.
+        """
+        return await first_success(
+            await self._candidates(role),
+            lambda link: self.call(link, method, request, timeout_ms),
+            lambda failure: failure.final or (ends_at_timeout and failure.timed_out),
+        )
+
+    async def try_if_supported(
+        self, method: UnaryMethod[Request, Response], request: Request, role: Role | None = None
+    ) -> Response | None:
+        """Like `try_each`, but None if the nodes lack the method, as Restate's servers may."""
+        try:
+            return await self.try_each(method, request, role)
+        except CallsFailed as error:
+            if error.is_unknown_method:
+                return None
+            raise
+
+    async def ask_admin(self, method: UnaryMethod[Request, Response], request: Request) -> Response:
+        """`try_each` with the admin nodes."""
+        return await self.try_each(method, request, Role.ADMIN)
+
+    async def ask_nodes(
+        self,
+        nodes: Sequence[Node],
+        method: UnaryMethod[Request, Response],
+        request: Request,
+        timeout_ms: int | None = None,
+    ) -> dict[PlainNodeId, Response | CtlError]:
+        """Call all these nodes at once."""
+        answers = await self.each(
+            nodes, lambda node: self.call(self.link_to(node), method, request, timeout_ms)
+        )
+        return {node.id: answer for node, answer in zip(nodes, answers, strict=True)}
+
+    async def follow_any(
+        self,
+        method: StreamMethod[Request, Response],
+        request: Request,
+        role: Role,
+        on_response: Callable[[Response], None],
+    ) -> None:
+        """The stream of the first node with that role that sends one to its end. NOT_FOUND is
+        final: no other node is asked then.
+        """
+        links = await self._candidates(role)
+        async with self._under_way:
+            await first_success(
+                links,
+                lambda link: link.follow(method, request, on_response),
+                lambda failure: failure.final or failure.status == "NOT_FOUND",
+            )
+
+    async def collect_from_any(
+        self, method: StreamMethod[Request, Response], request: Request, role: Role
+    ) -> list[Response]:
+        """All responses of the first node of that role that can be reached. MUST be safe to repeat.
+
+        A refusal is final, because other nodes would refuse the request, too.
+        """
+        failures: list[CallFailed] = []
+        for link in await self._candidates(role):
+            try:
+                return await self._guarded(link, lambda at=link: at.collect(method, request))
+            except CallFailed as failure:
+                if not failure.unreachable:
+                    raise
+                failures.append(failure)
+        raise CallsFailed(failures)
+
+    async def each(
+        self, items: Iterable[Item], ask: Callable[[Item], Awaitable[Result]]
+    ) -> list[Result | CtlError]:
+        """Call `ask` for all items at once. A CtlError takes the place of its result."""
+
+        async def one(item: Item) -> Result | CtlError:
+            try:
+                return await ask(item)
+            except CtlError as error:
+                return error
+
+        return await asyncio.gather(*(one(item) for item in items))
+
+    # ------------------------------------------------------------ inside
+
+    async def _guarded(self, link: Link, ask: Callable[[], Awaitable[Result]]) -> Result:
+        target = link.address.target
+        if target in self._unreachable:
+            raise self._unreachable[target]
+        async with self._under_way:
+            try:
+                return await ask()
+            except CallFailed as failure:
+                if failure.unreachable:
+                    self._unreachable[target] = failure
+                raise
+
+    async def _from_nodes(
+        self, kind: MetadataKind, decode: Callable[[bytes], Metadata]
+    ) -> Metadata:
+        nodes = (await self.nodes_configuration()).members()
+        links = [self.link(self.addresses[0])] if self.single else self._in_order(nodes)
+        enough = len(links) // 2 + 1
+        answers, failures = await self._idents(links, enough)
+        found = await self._newest(answers, kind, decode) if answers else None
+        if found is None:
+            name = kind.name.lower().replace("_", " ")
+            raise CtlError(failures_text(f"no node answers with its {name}", failures))
+        return found
+
+    async def _candidates(self, role: Role | None) -> list[Link]:
+        if self.single:
+            return [await self._single_with(role)]
+        configuration = await self.nodes_configuration()
+        nodes = configuration.members() if role is None else configuration.with_role(role)
+        if not nodes:
+            wanted = "" if role is None else f" with the role {role.value}"
+            raise CtlError(f"the cluster has no node{wanted}: see `restatectl nodes list`")
+        return self._in_order(nodes, shuffle=False)
+
+    async def _single_with(self, role: Role | None) -> Link:
+        link = self.link(self.addresses[0])
+        if role is not None:
+            ident = await self.call(link, NodeCtlSvc.GetIdent, Empty())
+            if role.value not in ident.roles:
+                raise CtlError(
+                    f"{link.address} does not have the role {role.value}, which the command needs: "
+                    "use --address to let it find one"
+                )
+        return link
+
+    def _in_order(self, nodes: Sequence[Node], shuffle: bool = True) -> list[Link]:
+        """Connected nodes first, the others in random order, to spread the load of many users."""
+        connected = [node for node in nodes if node.id in self._link_of_node]
+        rest = [node for node in nodes if node.id not in self._link_of_node]
+        if shuffle:
+            self._rng.shuffle(rest)
+        return list(dict.fromkeys(self.link_to(node) for node in [*connected, *rest]))
+
+    async def _idents(
+        self, links: Sequence[Link], enough: int | None = None
+    ) -> tuple[list[Answer], list[CallFailed]]:
+        """Ask all nodes. After `enough` living ones have answered, wait only briefly."""
+        pending = {asyncio.create_task(self._ident(link)) for link in links}
+        started = list(pending)
+        answers: list[Answer] = []
+        failures: list[CallFailed] = []
+        try:
+            while pending:
+                settled = enough is not None and sum(a.alive for a in answers) >= enough
+                done, pending = await asyncio.wait(
+                    pending,
+                    timeout=STRAGGLER_TIMEOUT_MS / 1000 if settled else None,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                if not done:
+                    break
+                for task in done:
+                    error = task.exception()
+                    if isinstance(error, CallFailed):
+                        failures.append(error)
+                    else:
+                        answers.append(task.result())
+        finally:
+            for task in started:
+                task.cancel()
+            await asyncio.gather(*started, return_exceptions=True)
+        return answers, failures
+
+    async def _ident(self, link: Link) -> Answer:
+        try:
+            ident = await self.call(link, NodeCtlSvc.GetIdent, Empty())
+        except CallFailed as failure:
+            if failure.status == "UNIMPLEMENTED":  # a gRPC server, but not a node
+                raise CallFailed(failure.address, failure.status, NOT_A_NODE) from None
+            raise
+        if ident.HasField("node_id"):
+            self._link_of_node.setdefault(PlainNodeId(ident.node_id.id), link)
+        return Answer(link, ident)
+
+    async def _newest(
+        self, answers: Sequence[Answer], kind: MetadataKind, decode: Callable[[bytes], Metadata]
+    ) -> Metadata | None:
+        """The newest object of all living nodes; None if no node has one."""
+        found = await self._newest_blob([answer for answer in answers if answer.alive], kind)
+        if found is None:
+            return None
+        address, blob = found
+        try:
+            return decode(blob)
+        except CodecError as error:
+            raise CtlError(f"{address} sent an unreadable object: {error}") from None
+
+    async def _newest_blob(
+        self, answers: Sequence[Answer], kind: MetadataKind
+    ) -> tuple[Address, bytes] | None:
+        """Fetch an object from the node with the newest version. None if no node has one."""
+        known = [answer for answer in answers if version_of(answer.ident, kind) > 0]
+        known.sort(key=lambda answer: version_of(answer.ident, kind), reverse=True)
+        request = GetMetadataRequest(kind=int(kind))  # type: ignore[arg-type]
+
+        async def fetch(link: Link) -> tuple[Address, bytes]:
+            return link.address, (await self.call(link, NodeCtlSvc.GetMetadata, request)).encoded
+
+        return await first_success([answer.link for answer in known], fetch) if known else None
+
+    def _no_cluster(self, answers: Sequence[Answer]) -> NodesConfiguration:
+        """Nodes answer, but none is alive and knows the members."""
+        awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
+        if any(answer.ident.metadata_server_status == awaiting for answer in answers):
+            raise NotProvisioned(NOT_PROVISIONED)
+        states = [f"{a.link.address} is {_status_text(a.ident)}" for a in answers]
+        said = "; ".join([*states, *(str(failure) for failure in self._failures)])
+        raise NotProvisioned(
+            f"no cluster metadata: {said}. Has the cluster been provisioned yet? If not, "
+            "use `restatectl provision`"
+        )
+
+
+class CallsFailed(CtlError):
+    """No node could answer a call."""
+
+    def __init__(self, failures: Sequence[CallFailed]) -> None:
+        super().__init__(_calls_text(failures))
+        self.failures = tuple(failures)
+
+    def last_is(self, status: str) -> bool:
+        """Whether the last failure has this status."""
+        return bool(self.failures) and self.failures[-1].status == status
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the last call timed out. Its node may still be executing it."""
+        return bool(self.failures) and self.failures[-1].timed_out
+
+    @property
+    def is_unknown_method(self) -> bool:
+        """Whether all nodes that answered lack the method."""
+        answered = {f.status for f in self.failures if not f.unreachable}
+        return answered == {"UNIMPLEMENTED"}
+
+    @property
+    def may_have_acted(self) -> bool:
+        """Whether a node may have executed the request without answering."""
+        return any(failure.unreachable for failure in self.failures)
+
+
+async def first_success(
+    links: Iterable[Link],
+    ask: Callable[[Link], Awaitable[Result]],
+    is_final: Callable[[CallFailed], bool] = lambda _: False,
+) -> Result:
+    """Ask one node after the other, until one succeeds or a failure is final: CallsFailed."""
+    failures: list[CallFailed] = []
+    for link in links:
+        try:
+            return await ask(link)
+        except CallFailed as failure:
+            failures.append(failure)
+            if is_final(failure):
+                break
+    raise CallsFailed(failures)
+
+
+def failures_text(what: str, failures: Sequence[CallFailed]) -> str:
+    """All failures on one line."""
+    if not failures:
+        return what
+    return f"{what}: " + "; ".join(dict.fromkeys(str(failure) for failure in failures))
+
+
+def _calls_text(failures: Sequence[CallFailed]) -> str:
+    """Each reason once, with the addresses of the nodes that gave it."""
+    by_reason: dict[str, list[str]] = {}
+    for failure in failures:
+        by_reason.setdefault(failure.reason, []).append(failure.address)
+    said = "; ".join(f"{why} ({', '.join(who)})" for why, who in by_reason.items())
+    if any(not failure.unreachable for failure in failures):
+        return said
+    return f"no node could answer: {said}" if said else "no node could answer"
+
+
+def _status_text(ident: IdentResponse) -> str:
+    name = {NodeStatus.ALIVE: "alive", NodeStatus.SHUTTING_DOWN: "shutting down"}
+    return name.get(ident.status, "starting up")
+
+
+def version_of(ident: IdentResponse, kind: MetadataKind) -> int:
+    """The version of an object that a node says it has."""
+    match kind:
+        case MetadataKind.NODES_CONFIGURATION:
+            return ident.nodes_config_version
+        case MetadataKind.LOGS:
+            return ident.logs_version
+        case MetadataKind.SCHEMA:
+            return ident.schema_version
+        case MetadataKind.PARTITION_TABLE:
+            return ident.partition_table_version

@@ -1,0 +1,1 @@
+"""Changes that `restatectl` makes to metadata objects: read, check, change, compare and swap."""

@@ -1,0 +1,122 @@
+"""Read, change, write: objects of the metadata store, edited by this tool.
+
+    Get ──▶ decode ──▶ edit ──▶ encode ──▶ Put, if the version is still the one that was read
+     ▲                                      │
+     └─────── another version is there ◀────┘        at most EDIT_ATTEMPTS_MAX times
+
+An edit MUST give the same result when it is applied to its own result. If a node does not answer,
+it may have written the value, and the next node then gets the same request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.errors import CtlError
+from restate_node.types.ids import PartitionId
+from restate_node.types.nodes import NodesConfiguration
+from restate_node.types.partitions import EpochMetadata
+from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metadata_key
+from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
+from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
+from restate_node.wire.pb import metadata_pb2
+from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, PutRequest
+from restate_node.wire.pb.methods import MetadataProxySvc
+from restate_node.wire.storage_codec import CodecError, decode_version
+
+EDIT_ATTEMPTS_MAX = 10
+PAUSE_MS = 100
+PAUSE_MS_MAX = 1_000
+PAUSE_GROWTH = 1.4
+MAYBE_WRITTEN = "the change may have been applied: check before you repeat it"
+
+Value = TypeVar("Value")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredObject(Generic[Value]):
+    """How one object of the store is read and written."""
+
+    key: str
+    decode: Callable[[bytes], Value]
+    encode: Callable[[Value], bytes]
+
+
+NODES: StoredObject[NodesConfiguration] = StoredObject(
+    NODES_CONFIGURATION_KEY, decode_nodes_configuration, encode_nodes_configuration
+)
+
+
+def epoch_metadata(partition: PartitionId) -> StoredObject[EpochMetadata]:
+    """The epoch metadata of a partition."""
+    return StoredObject(
+        epoch_metadata_key(partition),
+        decode_epoch_metadata,
+        lambda metadata: encode_epoch_metadata(metadata, partition),
+    )
+
+
+async def read(cluster: Cluster, stored: StoredObject[Value]) -> Value | None:
+    """The decoded object, or None if there is none. Raises CtlError."""
+    found = await read_blob(cluster, stored.key)
+    return None if found is None else _decoded(stored, found)
+
+
+async def read_blob(cluster: Cluster, key: str) -> bytes | None:
+    """The stored bytes, or None if there are none. Raises CtlError."""
+    response = await cluster.try_each(MetadataProxySvc.Get, GetRequest(key=key))
+    return response.value.bytes if response.HasField("value") else None
+
+
+async def edit(
+    cluster: Cluster,
+    stored: StoredObject[Value],
+    change: Callable[[Value | None], Value | None],
+) -> bool:
+    """Write the result of `change`, unless it is None. Returns whether it was written.
+
+    Safe to repeat. Raises CtlError, which says whether the write may have happened.
+    """
+    pause_ms: float = PAUSE_MS
+    for _ in range(EDIT_ATTEMPTS_MAX):
+        found = await read_blob(cluster, stored.key)
+        changed = change(None if found is None else _decoded(stored, found))
+        if changed is None:
+            return False
+        if await put_blob(cluster, stored.key, found, stored.encode(changed)):
+            return True
+        await asyncio.sleep(pause_ms / 1000)
+        pause_ms = min(PAUSE_MS_MAX, pause_ms * PAUSE_GROWTH)
+    raise CtlError(f"{stored.key} keeps changing: nothing was written, try again")
+
+
+async def put_blob(cluster: Cluster, key: str, before: bytes | None, after: bytes) -> bool:
+    """Replace the object if it is still what was read; False if it is not."""
+    request = PutRequest(key=key)
+    request.value.version.value = decode_version(after)
+    request.value.bytes = after
+    if before is None:
+        request.precondition.kind = metadata_pb2.DOES_NOT_EXIST
+    else:
+        request.precondition.kind = metadata_pb2.MATCHES_VERSION
+        request.precondition.version.value = decode_version(before)
+    try:
+        await cluster.try_each(MetadataProxySvc.Put, request)
+    except CallsFailed as error:
+        if error.last_is("FAILED_PRECONDITION"):
+            return False
+        if error.may_have_acted:
+            raise CtlError(f"{error}; {MAYBE_WRITTEN}") from None
+        raise
+    return True
+
+
+def _decoded(stored: StoredObject[Value], blob: bytes) -> Value:
+    try:
+        return stored.decode(blob)
+    except CodecError as error:
+        raise CtlError(f"{stored.key} cannot be read: {error}") from None

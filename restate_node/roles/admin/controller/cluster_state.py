@@ -1,0 +1,214 @@
+"""The state of every node, as this admin node knows it.
+
+    every heartbeat ──┐              ┌─▶ GetNodeState to every member, in parallel
+    a node died ──────┤─▶ a round ───┤
+    a leader moved ───┘              └─▶ ClusterState, published with every answer
+
+A node counts as dead if it does not answer or if the failure detector says so; it was last seen
+when it last answered or gossiped. A member that has never answered is listed as dead, too, so that
+the operator sees it. Each answer is published at once: a node that hangs must not delay the answers
+of others by its timeout.
+
+Invariants: every member is either alive or dead after the first round; a node that was removed is
+gone after the next; `settled` shows no node as alive because of an outdated answer.
+
+Driven by its own task; read by the controller and by `restatectl status`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from math import inf
+from types import MappingProxyType
+from typing import Final, TypeAlias
+
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.fabric.fabric import Fabric
+from restate_node.roles.admin.controller.liveness import Liveness
+from restate_node.runtime.ports import Clock
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch, first_change, revisions
+from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.gossip import NodeLiveness as Believed
+from restate_node.types.messages.processors import GetNodeState, NodeState, ProcessorStatus
+from restate_node.types.metadata import MetadataVersions
+from restate_node.types.nodes import Node
+
+POLL_TIMEOUT_S: Final = 1.0
+DEBOUNCE_S: Final = 0.02
+"""Leaders move in groups: one round for all of them."""
+SETTLED_WAIT_S: Final = POLL_TIMEOUT_S + 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class AliveNode:
+    """A node that answered."""
+
+    node: GenerationalNodeId
+    heartbeat_at_ms: int
+    uptime_s: int
+    processors: Mapping[PartitionId, ProcessorStatus] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    disk_is_full: bool = False
+    clock_ahead_ms: int = 0
+    """How far its clock is ahead of most others; 0 unless it is wrong."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeadNode:
+    """A node that did not answer. None: it has never answered or gossiped."""
+
+    last_seen_ms: int | None
+
+
+NodeEntry: TypeAlias = AliveNode | DeadNode
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterState:
+    """All members. `refreshed_at` is monotonic time."""
+
+    refreshed_at: float = 0.0
+    versions: MetadataVersions = field(default_factory=MetadataVersions)
+    nodes: Mapping[PlainNodeId, NodeEntry] = field(default_factory=lambda: MappingProxyType({}))
+
+    def alive(self) -> tuple[AliveNode, ...]:
+        """The nodes that answered, ordered by id."""
+        entries = (self.nodes[node] for node in sorted(self.nodes))
+        return tuple(entry for entry in entries if isinstance(entry, AliveNode))
+
+
+class ClusterStateCollector:
+    """Keeps `state` fresh; one per admin node."""
+
+    def __init__(
+        self,
+        metadata: MetadataCache,
+        liveness: Liveness,
+        fabric: Fabric,
+        clock: Clock,
+        interval_ms: int,
+    ) -> None:
+        self._metadata = metadata
+        self._liveness = liveness
+        self._fabric = fabric
+        self._clock = clock
+        self._interval_s = interval_ms / 1000
+        self._round_s_max = self._interval_s + POLL_TIMEOUT_S
+        self._hurried = Watch(None)
+        self._asked_at = Watch(-inf)
+        """When the last complete round began, in monotonic time."""
+        self.state: Watch[ClusterState] = Watch(ClusterState())
+
+    def start(self, tasks: TaskCenter) -> None:
+        """Collect from now on."""
+        tasks.spawn(TaskKind.ADMIN, "cluster state", self._run())
+
+    def hurry(self) -> None:
+        """Ask all members now, not at the next heartbeat."""
+        self._hurried.touch()
+
+    async def settled(self) -> ClusterState:
+        """The state, once every member was asked recently; after `SETTLED_WAIT_S` in any case. A
+        node that has just started, or whose process was paused, first has to complete a round.
+
+        The answer of a process that has ended is left out, even if no round has noticed its end
+        yet: after a restart of a node, an operator must not see the processors of the former
+        process.
+        """
+        recently = self._clock.monotonic() - self._round_s_max
+        if self._asked_at.value < recently:
+            self.hurry()
+            await wait_at_most(SETTLED_WAIT_S, self._asked_at.until(lambda at: at >= recently))
+        state = self.state.value
+        present = {node: self._present(node, entry) for node, entry in state.nodes.items()}
+        return replace(state, nodes=MappingProxyType(present))
+
+    def _present(self, node: PlainNodeId, entry: NodeEntry) -> NodeEntry:
+        if isinstance(entry, DeadNode):
+            return entry
+        member = self._metadata.nodes.value.node(node)
+        is_over = self._liveness.state_of(node) in (Believed.DEAD, Believed.FAILING_OVER)
+        is_replaced = member is not None and member.current_generation != entry.node
+        age_s = self._clock.monotonic() - self._asked_at.value
+        if is_over or is_replaced or age_s > self._round_s_max + SETTLED_WAIT_S:
+            return DeadNode(self._last_seen(node))
+        return entry
+
+    # ------------------------------------------------------------ rounds
+
+    async def _run(self) -> None:
+        """Cancellation ends a round between two answers; each is published whole."""
+        liveness = self._liveness
+        watches = (self._metadata.nodes, liveness.states, liveness.alive, liveness.leaders)
+        while True:
+            seen = revisions(*watches, self._hurried)
+            await self._round()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._interval_s):
+                    await first_change(*seen)
+                    await asyncio.sleep(DEBOUNCE_S)
+
+    async def _round(self) -> None:
+        members, began = self._metadata.nodes.value.members(), self._clock.monotonic()
+        self._keep_only({member.id for member in members})
+        await asyncio.gather(*(self._poll(member) for member in members))
+        if members:
+            self._asked_at.set(began)
+
+    async def _poll(self, member: Node) -> None:
+        if self._liveness.state_of(member.id) is Believed.DEAD:
+            self._publish(member.id, DeadNode(self._last_seen(member.id)))
+            return
+        try:
+            answer = await self._fabric.call(
+                member.current_generation, GetNodeState(), NodeState, timeout_s=POLL_TIMEOUT_S
+            )
+        except RpcFailure:
+            self._publish(member.id, DeadNode(self._last_seen(member.id)))
+            return
+        processors = {status.partition: status for status in answer.processors}
+        now_ms = self._clock.unix_ms()
+        entry = AliveNode(
+            answer.node,
+            now_ms,
+            answer.uptime_s,
+            processors,
+            disk_is_full=answer.disk_is_full,
+            clock_ahead_ms=self._liveness.wrong_clocks().get(member.id, 0),
+        )
+        self._publish(member.id, entry)
+
+    def _last_seen(self, node: PlainNodeId) -> int | None:
+        """The time of the node's latest gossip or answer."""
+        gossiped = self._liveness.last_seen_ms(node)
+        match self.state.value.nodes.get(node):
+            case AliveNode(heartbeat_at_ms=answered):
+                return max(answered, gossiped or 0)
+            case DeadNode(last_seen_ms=known):
+                return max(known or 0, gossiped or 0) or None
+            case None:
+                return gossiped
+
+    # ------------------------------------------------------------ publishing
+
+    def _publish(self, node: PlainNodeId, entry: NodeEntry) -> None:
+        """Entries of nodes that were removed while they were asked are dropped."""
+        if self._metadata.nodes.value.node(node) is None:
+            return
+        self._set({**self.state.value.nodes, node: entry})
+
+    def _keep_only(self, members: set[PlainNodeId]) -> None:
+        nodes = self.state.value.nodes
+        if not members.issuperset(nodes):
+            self._set({node: entry for node, entry in nodes.items() if node in members})
+
+    def _set(self, nodes: Mapping[PlainNodeId, NodeEntry]) -> None:
+        now, versions = self._clock.monotonic(), self._metadata.versions()
+        self.state.set(ClusterState(now, versions, MappingProxyType(dict(nodes))))

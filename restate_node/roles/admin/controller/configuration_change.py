@@ -1,0 +1,161 @@
+"""Changing the configuration of a running cluster.
+
+    wanted ─▶ allowed? ─▶ feasible? ─▶ partition table (compare-and-swap)
+                                  └──▶ logs            (compare-and-swap)
+
+If the nodes of the cluster cannot satisfy a configuration, it is refused unless forced. Otherwise
+it would stop the logs or leave partitions without workers, without an error for the operator. Only
+changed values are checked, so that an operator can still improve a cluster that has lost nodes.
+
+The two objects are written one after the other. If the second write fails, the first has taken
+effect; the same request again completes it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import partial
+
+from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata_errors import MetadataRejected, MetadataUnavailable
+from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
+from restate_node.protocol.placement import unplaceable
+from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
+from restate_node.types.ids import LogId, Version
+from restate_node.types.log.chains import ProviderKind
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.nodes import NodesConfiguration
+from restate_node.types.partitions import PartitionTable
+from restate_node.wire.logs import decode_logs, encode_logs
+from restate_node.wire.partitions import decode_partition_table, encode_partition_table
+from restate_node.wire.storage_codec import CodecError
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeRefusal:
+    """Why a change is refused. It can be forced only if the nodes cannot satisfy it yet."""
+
+    reason: str
+    forcible: bool
+
+
+def refusal_of(metadata: MetadataCache, wanted: ClusterConfiguration) -> ChangeRefusal | None:
+    """Why the change is refused, or None."""
+    current = ClusterConfiguration.of(metadata.logs.value, metadata.partition_table.value)
+    never = refused_change(current, wanted)
+    if never is not None:
+        return ChangeRefusal(never, forcible=False)
+    nodes = metadata.nodes.value
+    reason = None
+    if wanted.provider != current.provider:
+        reason = infeasible_log_replication(wanted, nodes)
+    if reason is None and wanted.partition_replication != current.partition_replication:
+        reason = infeasible_partition_replication(wanted, nodes)
+    return None if reason is None else ChangeRefusal(reason, forcible=True)
+
+
+async def change_configuration(
+    metadata: MetadataCache,
+    store: MetadataClient,
+    wanted: ClusterConfiguration,
+    *,
+    force: bool = False,
+) -> None:
+    """Write the changes; with `force` even infeasible ones. Raises GrpcError; safe to repeat.
+
+    Cancellation-safe in each object: it has the old value or the new one.
+    """
+    _check(refusal_of(metadata, wanted), force)
+    try:
+        edits = {MetadataKind.PARTITION_TABLE: _edit_table, MetadataKind.LOGS: _edit_logs}
+        for kind, edit in edits.items():
+            blob = await store.update(KEY_OF[kind], partial(edit, wanted=wanted))
+            if blob is not None:
+                metadata.install_blob(kind, blob)
+    except MetadataUnavailable as error:
+        raise GrpcError(
+            StatusCode.UNAVAILABLE,
+            f"the metadata store did not confirm the change, which may have been applied: {error}",
+        ) from None
+    except (MetadataRejected, CodecError) as error:
+        raise GrpcError(
+            StatusCode.INTERNAL, f"the configuration was not changed: {error}"
+        ) from None
+
+
+def infeasible_log_replication(
+    wanted: ClusterConfiguration, nodes: NodesConfiguration
+) -> str | None:
+    """Why the log servers cannot satisfy the wanted replication, or None."""
+    if wanted.provider.kind is not ProviderKind.REPLICATED:
+        return None
+    choice = select_nodeset(
+        LogId(0),
+        wanted.provider.replication,
+        nodes,
+        size_target=wanted.provider.target_nodeset_size,
+    )
+    return f"log {choice.reason}" if isinstance(choice, CannotPlace) else None
+
+
+def infeasible_partition_replication(
+    wanted: ClusterConfiguration, nodes: NodesConfiguration
+) -> str | None:
+    """Why the workers cannot satisfy the wanted replication even if all are alive, or None."""
+    alive = frozenset(node.current_generation for node in nodes.members())
+    table = PartitionTable.equal_ranges(1, wanted.partition_replication)
+    view = ClusterView(nodes=nodes, table=table, epochs={}, alive=alive)
+    if not unplaceable(view):
+        return None
+    return (
+        f"partition replication {wanted.partition_replication} cannot be met by "
+        f"{len(view.workers())} active workers; add workers or lower the replication"
+    )
+
+
+def _check(refusal: ChangeRefusal | None, force: bool) -> None:
+    if refusal is None or (refusal.forcible and force):
+        return
+    if refusal.forcible:
+        raise GrpcError(StatusCode.FAILED_PRECONDITION, refusal.reason)
+    text = f"failed read-modify-write operation: {refusal.reason}"
+    raise GrpcError(StatusCode.INTERNAL, text)
+
+
+def _edit_table(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | None:
+    table = decode_partition_table(_provisioned(blob))
+    if not table.partitions and wanted.partition_count:
+        return encode_partition_table(_first_partitions(table, wanted))
+    if len(table.partitions) != wanted.partition_count:
+        raise GrpcError(StatusCode.ABORTED, "the partition table changed meanwhile; try again")
+    if table.replication == wanted.partition_replication:
+        return None
+    version = Version(table.version + 1)
+    changed = replace(table, version=version, replication=wanted.partition_replication)
+    return encode_partition_table(changed)
+
+
+def _first_partitions(table: PartitionTable, wanted: ClusterConfiguration) -> PartitionTable:
+    """Create the partitions of an empty table. No other repartitioning is supported."""
+    version = Version(table.version + 1)
+    count, replication = wanted.partition_count, wanted.partition_replication
+    with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
+        first = PartitionTable.equal_ranges(count, replication, version)
+        return replace(first, origin=table.origin)
+
+
+def _edit_logs(blob: bytes | None, wanted: ClusterConfiguration) -> bytes | None:
+    logs = decode_logs(_provisioned(blob))
+    if logs.configuration == wanted.provider:
+        return None
+    changed = replace(logs, version=Version(logs.version + 1), configuration=wanted.provider)
+    return encode_logs(changed)
+
+
+def _provisioned(blob: bytes | None) -> bytes:
+    if blob is None:
+        raise GrpcError(StatusCode.UNAVAILABLE, "the cluster is not provisioned yet")
+    return blob

@@ -1,0 +1,33 @@
+"""The part of the failure detector that the admin role uses.
+
+`cluster.membership.Membership` implements it in every node. Tests of the role use one of their own,
+because the role's reaction to a death must not depend on how the detector finds it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from restate_node.runtime.watch import Watch
+from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.messages.gossip import Leadership, NodeLiveness
+
+
+class Liveness(Protocol):
+    """The living nodes and the leaders, as this node knows them."""
+
+    @property
+    def states(self) -> Watch[Mapping[PlainNodeId, NodeLiveness]]: ...
+
+    @property
+    def alive(self) -> Watch[frozenset[GenerationalNodeId]]: ...
+
+    @property
+    def leaders(self) -> Watch[Mapping[PartitionId, Leadership]]: ...
+
+    def state_of(self, node: PlainNodeId) -> NodeLiveness: ...
+
+    def last_seen_ms(self, node: PlainNodeId) -> int | None: ...
+
+    def wrong_clocks(self) -> Mapping[PlainNodeId, int]: ...

@@ -1,0 +1,51 @@
+"""Is it safe to set workers to another state, and what becomes of the partitions?
+
+If a worker drains or is disabled, its partitions move to other workers. So enough active workers
+must remain to satisfy the replication. Dead workers count, too, because they usually come back. A
+change is refused only if it causes the problem.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+
+from restate_node.roles.admin.controller.plans import Planned, plan_partitions
+from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.log.storage_rules import new_replica_candidates, shortage
+from restate_node.types.nodes import NodesConfiguration, WorkerState
+from restate_node.types.partitions import EpochMetadata, PartitionTable
+
+REFUSED = "Safety-check failed: lost the ability to place partitions: "
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerPlan:
+    """What a change of worker states would mean."""
+
+    refusal: str | None
+    partitions: dict[PartitionId, Planned]
+
+
+def plan_worker_states(
+    nodes: NodesConfiguration,
+    table: PartitionTable,
+    epochs: Mapping[PartitionId, EpochMetadata],
+    alive: Collection[GenerationalNodeId],
+    changed: Collection[PlainNodeId],
+    state: WorkerState,
+) -> WorkerPlan:
+    """The verdict on setting all of `changed` to `state`."""
+    after = nodes.edited(changed, lambda node: replace(node, worker_state=state))
+    return WorkerPlan(_refusal(nodes, after, table), plan_partitions(table, after, epochs, alive))
+
+
+def _refusal(
+    before: NodesConfiguration, after: NodesConfiguration, table: PartitionTable
+) -> str | None:
+    needed = table.replication or ReplicationProperty.of_nodes(1)
+    lacking = shortage(needed, new_replica_candidates(after.members()))
+    if lacking is None or shortage(needed, new_replica_candidates(before.members())) is not None:
+        return None
+    return f"{REFUSED}{lacking}"

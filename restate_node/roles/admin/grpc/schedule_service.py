@@ -1,0 +1,68 @@
+"""Schedules for `restatectl`, which knows only the fabric port. The messages carry the JSON of the
+admin API.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleView
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
+from restate_node.wire.pb.schedules_pb2 import Document, Named
+
+_CODES: Final = {
+    HTTPStatus.BAD_REQUEST: StatusCode.INVALID_ARGUMENT,
+    HTTPStatus.NOT_FOUND: StatusCode.NOT_FOUND,
+    HTTPStatus.CONFLICT: StatusCode.FAILED_PRECONDITION,
+    HTTPStatus.SERVICE_UNAVAILABLE: StatusCode.FAILED_PRECONDITION,
+}
+
+
+class ScheduleService:
+    """The handlers, one method each; errors are GrpcErrors."""
+
+    def __init__(self, control: ScheduleControl) -> None:
+        self._control = control
+
+    async def create(self, request: Document) -> Document:
+        return await _document(self._create(request.json))
+
+    async def list(self, request: Named) -> Document:
+        return await _document(self._control.page(request.name))
+
+    async def pause(self, request: Named) -> Document:
+        return await _document(self._control.pause(request.name))
+
+    async def resume(self, request: Named) -> Document:
+        return await _document(self._control.resume(request.name))
+
+    async def delete(self, request: Named) -> Document:
+        return await _document(self._control.delete(request.name))
+
+    async def run_now(self, request: Named) -> Document:
+        return await _document(self._control.run_now(request.name, request.ticket))
+
+    async def _create(self, json: bytes) -> ScheduleView:
+        try:
+            new = msgspec.json.decode(json, type=NewSchedule)
+        except UNDECODABLE as error:
+            raise GrpcError(StatusCode.INVALID_ARGUMENT, f"invalid schedule: {error}") from None
+        view, _ = await self._control.create(new)
+        return view
+
+
+async def _document(asked: Awaitable[object]) -> Document:
+    try:
+        return Document(json=msgspec.json.encode(await asked))
+    except ScheduleRefused as refused:
+        raise GrpcError(_CODES[refused.status], str(refused)) from None
+    except Unanswered as error:
+        text = f"not confirmed: {error}"
+        raise GrpcError(StatusCode.UNAVAILABLE, text) from None

@@ -1,0 +1,238 @@
+"""A processor's part in elections, and what only a leader does: drives `protocol.leadership`.
+
+    order ─▶ ensure the log ─▶ claim an epoch (metadata store) ─▶ announce (log) ─┐
+                                                                                  ▼
+    leader ◀── own announcement applied ◀── replay of the log ◀───────────────── log
+       └─▶ `work`, until the term ends
+
+A *term* (`term`) is what a candidate or leader has beyond a follower. A term ends when a higher
+epoch is read, when the appender fails, or with the processor. Callers of open requests then get the
+error that the request may have been executed.
+
+Records of clients are numbered by a producer of the term, not by the leader's epoch. Once such a
+record is in the log it takes effect, even if another node leads when it is read. So the leader
+confirms a record when it is committed, even after the end of its term.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from restate_node.bifrost.errors import LogError
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.protocol.leadership import ElectionOutcome, Leadership, PartitionLeader
+from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.effects import (
+    Effect,
+    LeaderAnnounced,
+    PatchRejected,
+)
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.leader.work import LeaderWork
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.replay import Replay
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types import wal
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.partitions import EpochMetadata, Partition, ReplicaSetConfiguration
+from restate_node.wire.metadata_keys import epoch_metadata_key
+from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
+from restate_node.wire.storage_codec import CodecError
+
+logger = structlog.get_logger(__name__)
+
+CLAIM_PAUSE_S: Final = 0.2
+
+
+class LeaderDuty:
+    """Campaigns and leads during one life of a processor."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        context: WorkerContext,
+        asked: asyncio.Event,
+    ) -> None:
+        """`asked` requests a campaign: `PartitionProcessor.order` sets it, and `run` clears it."""
+        self._partition = partition
+        self._context = context
+        self._asked = asked
+        self._store = store
+        self._term: Term | None = None
+        self._work: LeaderWork | None = None
+        record = tables.read_leader(store, partition.id)
+        observed = None if record is None else PartitionLeader(record.node, record.epoch)
+        self.leadership = Leadership(context.me, observed)
+
+    # ------------------------------------------------------------ elections
+
+    async def run(self, replay: Replay) -> None:
+        """Campaign whenever asked; until cancelled, which ends the term."""
+        while True:
+            await self._asked.wait()
+            self._asked.clear()
+            if self.leadership.campaign():
+                logger.debug("leadership campaign", partition=self._partition.id)
+                await self._campaign(replay)
+
+    def applied(self, effects: list[Effect]) -> None:
+        """React to the effects of applied records."""
+        for effect in effects:
+            if type(effect) is LeaderAnnounced:
+                self._announced(PartitionLeader(effect.node, effect.epoch))
+            elif type(effect) is PatchRejected and self.leadership.is_leader:
+                logger.info(
+                    "state patch rejected: other version",
+                    partition=self._partition.id,
+                    service=effect.service,
+                    key=effect.key,
+                    expected=effect.expected,
+                    found=effect.found,
+                )
+        if self._work is not None:
+            self._work.applied(effects)
+
+    @property
+    def work(self) -> LeaderWork:
+        """The leader's work. Raises RpcFailure while this node does not lead."""
+        if self._work is None or not self.leadership.is_leader:
+            raise RpcFailure(RpcCode.NOT_READY, self._who_leads())
+        return self._work
+
+    def stop(self) -> None:
+        """Step down, at the end of this life."""
+        self._end_term()
+
+    async def _campaign(self, replay: Replay) -> None:
+        try:
+            await self._context.log.ensure_log(self._partition.log_id)
+            await replay.target_tail.until(lambda tail: tail is not None)
+            metadata = await self._claim()
+        except (LogError, MetadataError, CodecError) as error:
+            self._give_up(str(error))
+            await asyncio.sleep(CLAIM_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+            return
+        if metadata is None:
+            self._give_up("it is not in the partition's replica set")
+            return
+        number = self.leadership.claimed(metadata.epoch)
+        if number is None:
+            self._give_up(f"another node was faster than epoch {metadata.epoch}")
+            return
+        await self._serve_term(_announcement(self._partition, metadata), number)
+
+    async def _claim(self) -> EpochMetadata | None:
+        """The next epoch, owned by this node; None if it may not have one. Raises MetadataError,
+        CodecError. When cancelled, an epoch may be claimed that is never announced: the next claim
+        takes the epoch after it.
+        """
+        claimed: EpochMetadata | None = None
+
+        def edit(blob: bytes | None) -> bytes | None:
+            nonlocal claimed
+            claimed = None
+            present = None if blob is None else decode_epoch_metadata(blob)
+            if present is None or self._context.me.id not in present.replicas:
+                return None
+            claimed = present.claim_leadership(self._context.me)
+            return encode_epoch_metadata(claimed, self._partition.id)
+
+        await self._context.metadata.update(epoch_metadata_key(self._partition.id), edit)
+        return claimed
+
+    def _give_up(self, reason: str) -> None:
+        self.leadership.step_down()
+        logger.info("leadership not taken", partition=self._partition.id, reason=reason)
+
+    async def _serve_term(self, command: wal.AnnounceLeader, number: wal.SelfProposal) -> None:
+        """Announce, then keep the appender running until the term is over."""
+        appender = self._context.log.appender(self._partition.log_id)
+        rng = self._context.rng
+        producer = rng.randbytes(wal.PRODUCER_ID_BYTES)
+        limit = self._context.record_limit
+        term = self._term = Term(appender, number.epoch, producer, self._context.clock, limit)
+        name = f"appender of partition {self._partition.id}"
+        running = self._context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, name, appender.run())
+        running.add_done_callback(lambda _: term.over.set())
+        try:
+            term.announce(number, self._partition.key_range.start, command)
+            await term.over.wait()
+        finally:
+            running.cancel()
+            self._end_term()
+
+    def _announced(self, leader: PartitionLeader) -> None:
+        led = self.leadership.is_leader
+        match self.leadership.announced(leader):
+            case ElectionOutcome.WON:
+                self._begin_leading(leader)
+            case ElectionOutcome.LOST:
+                self._lose(led)
+            case ElectionOutcome.FOLLOW:
+                pass
+
+    def _begin_leading(self, leader: PartitionLeader) -> None:
+        listeners = self._context.listeners
+        listeners.on_leader(self._partition.log_id, self._partition.id)
+        self.leadership.started()
+        assert self._term is not None, "the announcement belongs to a term"
+        self._work = LeaderWork(self._partition, self._store, self._term, self._context)
+        self._work.start()
+        listeners.announce(self._partition.id, leader.epoch)
+        logger.debug("leadership won", partition=self._partition.id, epoch=leader.epoch)
+
+    def _end_term(self) -> None:
+        led = self.leadership.is_leader
+        self.leadership.step_down()
+        self._lose(led)
+
+    def _lose(self, led: bool) -> None:
+        term, self._term = self._term, None
+        work, self._work = self._work, None
+        if term is not None:
+            term.over.set()
+        if work is not None:
+            work.stop()
+        if led:
+            self._context.listeners.on_follower(self._partition.log_id, self._partition.id)
+            logger.debug("leadership ended", partition=self._partition.id)
+
+    def propose(self, command: wal.UpdateDurability) -> None:
+        """Write a record of the leader's own, if there is room. The caller gets no result."""
+        term = self._term
+        if term is None or not self.leadership.is_leader or term.appender.is_full:
+            return
+        term.propose(self._partition.key_range.start, command)
+
+    def _who_leads(self) -> str:
+        observed, number = self.leadership.observed, self._partition.id
+        if observed is None:
+            return f"partition {number} has no leader yet"
+        if observed.node == self._context.me:
+            return f"partition {number} has no leader now; {observed.node} was the last"
+        return f"partition {number} is led by {observed.node} since epoch {observed.epoch}"
+
+
+def _announcement(partition: Partition, metadata: EpochMetadata) -> wal.AnnounceLeader:
+    assert metadata.leader is not None, "an epoch that was claimed has an owner"
+    return wal.AnnounceLeader(
+        metadata.leader,
+        metadata.epoch,
+        partition.key_range,
+        metadata.version,
+        _replicas(metadata.current),
+        _replicas(metadata.next),
+    )
+
+
+def _replicas(configuration: ReplicaSetConfiguration | None) -> wal.AnnouncedReplicas | None:
+    if configuration is None:
+        return None
+    return wal.AnnouncedReplicas(
+        configuration.version, str(configuration.replication), configuration.replica_set
+    )

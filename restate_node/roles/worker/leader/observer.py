@@ -1,0 +1,68 @@
+"""Measures and traces the invocations of a partition. Only its leader does, so each counts once."""
+
+from __future__ import annotations
+
+from restate_node.protocol.partition.effects import Ended
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.spans import InvocationSpans
+from restate_node.types import metrics
+from restate_node.types.execution.invocations import Failure
+from restate_node.types.ids import PartitionId
+from restate_node.types.wal import RunEnd, Suspended
+
+
+class InvocationObserver:
+    """The leader and its runs call it."""
+
+    def __init__(self, partition: PartitionId, store: TableReader, context: WorkerContext) -> None:
+        services, clock = context.services, context.clock
+        self.spans: InvocationSpans | None = None
+        if services.tracer is not None:
+            self.spans = InvocationSpans(store, services, clock, context.rng)
+        self._partition = partition
+        self._meters = services.meters
+        self._clock = clock
+        self._counts = self._meters.counts
+        self._durations = self._meters.summaries[metrics.ATTEMPT_DURATION]
+        self._started = metrics.ATTEMPTS, "started", partition
+        self._completed = metrics.ATTEMPTS, "completed", partition
+        self._suspended = metrics.ATTEMPTS, "suspended", partition
+        # Prometheus sees no increase in the first value of a series, so these begin with 0.
+        self._counts[metrics.OUTBOX_MESSAGES, partition] += 0
+        for transient in ("true", "false"):
+            self._counts[metrics.ATTEMPTS, "failed", partition, transient] += 0
+
+    def attempt_began(self) -> float:
+        """Returns the time for `attempt_ended`."""
+        self._counts[self._started] += 1
+        return self._clock.monotonic()
+
+    def attempt_ended(self, began_s: float, end: RunEnd | None) -> None:
+        """Without an end, the attempt has failed or was stopped."""
+        self._durations.observe(self._clock.monotonic() - began_s)
+        if end is not None:
+            self._counts[self._suspended if type(end) is Suspended else self._completed] += 1
+
+    def attempt_failed(self, *, is_retried: bool) -> None:
+        """The retry policy has decided."""
+        self._counts[metrics.ATTEMPTS, "failed", self._partition, str(is_retried).lower()] += 1
+
+    def message_sent(self) -> None:
+        """The outbox has a new message."""
+        self._counts[metrics.OUTBOX_MESSAGES, self._partition] += 1
+
+    def ended(self, effect: Ended) -> None:
+        """An invocation has its outcome."""
+        if (record := effect.record) is None:
+            return
+        service, handler = self._meters.handler(record.target.service, record.target.handler)
+        took_ms = record.modified_at_ms - record.created_at_ms
+        if record.start_at_ms:
+            took_ms = min(took_ms, record.modified_at_ms - record.start_at_ms)
+        durations = self._meters.summaries[metrics.INVOCATION_DURATION, service, handler]
+        durations.observe(took_ms / 1000 if took_ms > 0 else 0.0)
+        if type(effect.outcome) is Failure:
+            self._counts[metrics.INVOCATIONS_FAILED, service, handler] += 1
+        if self.spans is not None and not self.spans.is_paused:
+            self.spans.ended(effect.invocation, record, effect.outcome)

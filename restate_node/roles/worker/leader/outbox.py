@@ -1,0 +1,160 @@
+"""Delivers the messages of a partition to the logs of other partitions. Runs at the leader.
+
+    outbox rows ─▶ log of the other partition, numbered ─▶ committed ─▶ propose TruncateOutbox
+
+Messages are sent in order, each with its number. After a change of leader, the new leader sends all
+messages of the outbox again, and the other partitions drop duplicates by their numbers. Once all
+messages up to a number are committed, a record in this partition's own log removes their rows.
+
+If a message refers to a large value, the pieces of the value go to the other log before it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from restate_node.bifrost.errors import AppendFailed, LogError
+from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from
+from restate_node.protocol.partition.value_table import large_value_in, pieces_of
+from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.replica.log import Log, LogAppender
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.piece_window import PieceWindow
+from restate_node.runtime.watch import Watch
+from restate_node.types.execution.large_values import LargeValue, Piece
+from restate_node.types.ids import LogId
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.records import pack
+from restate_node.types.partitions import Partition, PartitionTable
+from restate_node.types.wal import Envelope, KeepPiece, PartitionProducer, TruncateOutbox
+
+logger = structlog.get_logger(__name__)
+
+MESSAGES_MAX: Final = 128
+"""The limit for messages that are sent and not yet committed."""
+MESSAGES_PER_TURN_MAX: Final = 32
+RETRY_PAUSE_S: Final = 0.2
+ROOM_PAUSE_S: Final = 0.005
+"""Between two checks whether the other log has room."""
+
+
+class Outbox:
+    """Delivers messages during one term."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        term: Term,
+        log: Log,
+        table: Watch[PartitionTable],
+        window: PieceWindow,
+    ) -> None:
+        self._partition = partition
+        self._store = store
+        self._term = term
+        self._log = log
+        self._table = table
+        self._window = window
+        self._appenders: dict[LogId, LogAppender] = {}
+        self._look = asyncio.Event()
+        self._next = 1
+        """Number of the first message that was not sent in this term."""
+        self._under_way: dict[int, bool] = {}
+        """Whether each message in flight is committed, by its number and in order."""
+        self._look.set()
+
+    def sent(self) -> None:
+        """The outbox has a new message."""
+        self._look.set()
+
+    async def run(self) -> None:
+        """Deliver until cancelled or a log fails permanently. The rest stays in the outbox."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    await self._look.wait()
+                    self._look.clear()
+                    await self._send(group)
+        except* AppendFailed:
+            self._term.over.set()
+        finally:
+            self._appenders.clear()
+
+    async def _send(self, group: asyncio.TaskGroup) -> None:
+        room = min(MESSAGES_MAX - len(self._under_way), MESSAGES_PER_TURN_MAX)
+        if room <= 0:
+            return
+        for number, message in messages_from(self._store, self._next, room):
+            appender = await self._appender(group, message.partition_key)
+            batch = pack([self._term.encode(self._envelope(number, message))])
+            if (value := large_value_in(self._store, batch.body)) is not None:
+                await self._send_pieces(appender, number, message, value)
+            await _room(appender)
+            self._under_way[number] = False
+            self._next = number + 1
+            appender.submit(batch, lambda result, number=number: self._committed(number, result))
+        if messages_from(self._store, self._next, 1):
+            self._look.set()
+            await asyncio.sleep(0)
+
+    async def _send_pieces(
+        self, appender: LogAppender, number: int, message: OutboxMessage, value: LargeValue
+    ) -> None:
+        """Send pieces one at a time, so that only one is in memory. Raises AppendFailed."""
+        sender = PartitionProducer(self._partition.id, number)
+        for index, content in enumerate(pieces_of(self._store, value)):
+            command = KeepPiece(Piece(value.reference, index, content), sender)
+            envelope = Envelope(None, message.partition_key, command, message.at_ms)
+            async with self._window.place():
+                await _room(appender)
+                await appender.append(pack([self._term.encode(envelope)]))
+
+    def _envelope(self, number: int, message: OutboxMessage) -> Envelope:
+        producer = PartitionProducer(self._partition.id, number)
+        return Envelope(producer, message.partition_key, message.command, message.at_ms)
+
+    async def _appender(self, group: asyncio.TaskGroup, partition_key: int) -> LogAppender:
+        """The appender to the log of that key's partition, created on first use."""
+        table = await self._table.until(lambda table: table.partition_of(partition_key) is not None)
+        target = table.partition_of(partition_key)
+        assert target is not None, "waited for"
+        appender = self._appenders.get(target.log_id)
+        while appender is None:
+            try:
+                await self._log.ensure_log(target.log_id)
+            except LogError as error:
+                logger.info(
+                    "message to another partition delayed",
+                    to_partition=target.id,
+                    reason=str(error),
+                )
+                await asyncio.sleep(RETRY_PAUSE_S)
+                continue
+            appender = self._appenders[target.log_id] = self._log.appender(target.log_id)
+            group.create_task(appender.run())
+        return appender
+
+    def _committed(self, number: int, result: Lsn | AppendFailed) -> None:
+        """End the term if a message failed permanently. The next leader sends it again."""
+        if isinstance(result, AppendFailed):
+            self._term.over.set()
+            return
+        self._under_way[number] = True
+        arrived: int | None = None
+        for first in list(self._under_way):
+            if not self._under_way[first]:
+                break
+            arrived = first
+            del self._under_way[first]
+        if arrived is not None and not self._term.over.is_set():
+            self._term.propose(self._partition.key_range.start, TruncateOutbox(arrived))
+            self._look.set()
+
+
+async def _room(appender: LogAppender) -> None:
+    while appender.is_full:  # noqa: ASYNC110, an appender has no event for it
+        await asyncio.sleep(ROOM_PAUSE_S)

@@ -1,0 +1,94 @@
+"""What a candidate needs, and also a leader if it wins: an appender, and numbers for its records.
+
+    propose   the leader's own records, numbered by its epoch: dropped once another node leads
+    take      records of clients, numbered by a producer of this term: once they are in the log
+              they take effect, even if another node leads when they are read
+
+The leader's own records must not have a gap, so the first one that cannot be written ends the term.
+The appender keeps the order of the records, and thus of their numbers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from restate_node.bifrost.errors import AppendFailed
+from restate_node.protocol.log.record_limit import RecordLimit
+from restate_node.roles.worker.replica.log import LogAppender
+from restate_node.runtime.ports import Clock
+from restate_node.types import wal
+from restate_node.types.ids import LeaderEpoch
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.records import pack
+from restate_node.wire.wal import encode_record
+
+OnCommitted = Callable[[Lsn | AppendFailed], None]
+
+
+class Term:
+    """From the claim of an epoch to the end of its leadership."""
+
+    def __init__(
+        self,
+        appender: LogAppender,
+        epoch: LeaderEpoch,
+        producer: bytes,
+        clock: Clock,
+        limit: RecordLimit,
+    ) -> None:
+        self.appender = appender
+        self.epoch = epoch
+        self.over = asyncio.Event()
+        self._clock = clock
+        self._limit = limit
+        self._producer = producer
+        self._client_sequence = 0
+        self._own_sequence = 0
+
+    @property
+    def is_full(self) -> bool:
+        """True when writers should wait."""
+        return self.appender.is_full
+
+    def announce(self, number: wal.SelfProposal, key: int, command: wal.AnnounceLeader) -> None:
+        """Write the announcement, the first record of the term."""
+        assert number == wal.SelfProposal(self.epoch, 0), "an announcement is record 0"
+        self._submit(number, key, command, self._own_committed)
+
+    def propose(
+        self, key: int, command: wal.Command, written: Callable[[], None] | None = None
+    ) -> None:
+        """Write a record of the leader's own. `written` is called once, later, also if it is not
+        written after all. Raises RecordTooLarge.
+        """
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            self._own_committed(result)
+            if written is not None:
+                written()
+
+        number = wal.SelfProposal(self.epoch, self._own_sequence + 1)
+        self._submit(number, key, command, committed)
+        self._own_sequence += 1
+
+    def take(self, key: int, command: wal.Command, on_committed: OnCommitted) -> None:
+        """Write a record of a client; the callback comes once, later. Raises RecordTooLarge."""
+        number = wal.IngressProducer(self._producer, self._client_sequence + 1)
+        self._submit(number, key, command, on_committed)
+        self._client_sequence += 1
+
+    def encode(self, envelope: wal.Envelope) -> bytes:
+        """The record, in a form that all members of the cluster understand."""
+        return encode_record(envelope, self._limit.cluster_format())
+
+    def _submit(
+        self, number: wal.Dedup, key: int, command: wal.Command, on_committed: OnCommitted
+    ) -> None:
+        record = self.encode(wal.Envelope(number, key, command, self._clock.unix_ms()))
+        self._limit.check(len(record))
+        self.appender.submit(pack([record]), on_committed)
+
+    def _own_committed(self, result: Lsn | AppendFailed) -> None:
+        if isinstance(result, AppendFailed):
+            self.over.set()

@@ -1,0 +1,106 @@
+"""Fires the timers of a partition, at its leader.
+
+    first rows of the timer table ─▶ due? ─▶ propose FireTimer, once ─▶ applied: the row is gone
+                                 └─▶ sleep until the first is due, or an earlier one is set
+
+All timers are in the table. In memory are only the timers that were proposed and are not applied
+yet, so that none is proposed twice. A timer never fires early by the clock of the cluster.
+
+For the timer of a schedule, the leader proposes its next step instead
+(`roles.worker.leader.schedules`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from restate_node.protocol.partition.timer_table import TimerKind, first_timers
+from restate_node.roles.worker.leader.schedules import Schedules
+from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.ports import Clock
+from restate_node.types.execution.invocations import partition_key_of_id
+from restate_node.types.wal import FireTimer
+
+FIRST_ROWS: Final = 8
+"""Most scans find few due timers, and a rate limit causes a hundred scans a second."""
+ROWS_MAX: Final = 512
+STEPS_MAX: Final = 16
+"""Steps of schedules in one scan. Each takes up to a millisecond."""
+SLEEP_MAX_S: Final = 10.0
+"""Wall clocks jump: look again now and then."""
+FULL_PAUSE_S: Final = 0.05
+"""Until there may be room in the log again."""
+
+
+class Timers:
+    """Fires the timers during one term."""
+
+    def __init__(
+        self, store: PartitionStore, term: Term, clock: Clock, schedules: Schedules
+    ) -> None:
+        self._schedules = schedules
+        self._store = store
+        self._term = term
+        self._clock = clock
+        self._proposed: set[bytes] = set()
+        self._look = asyncio.Event()
+        self._next_ms: int | None = None
+        self._is_late = False
+
+    @property
+    def is_late(self) -> bool:
+        """Whether a timer was due at the last scan. It stays in the table until applied."""
+        return self._is_late
+
+    @property
+    def next_ms(self) -> int | None:
+        """The time of the first timer that was not yet due at the last scan, or None."""
+        return self._next_ms
+
+    def set(self, at_ms: int) -> None:
+        """A timer was set."""
+        if self._next_ms is None or at_ms < self._next_ms:
+            self._look.set()
+
+    def applied(self) -> None:
+        """Records were applied; timers among them are gone."""
+        if self._proposed:
+            self._look.set()
+
+    async def run(self) -> None:
+        """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
+        while True:
+            self._look.clear()
+            pause_s = self._propose_due()
+            try:
+                async with asyncio.timeout(pause_s):
+                    await self._look.wait()
+            except TimeoutError:
+                pass
+
+    def _propose_due(self) -> float | None:
+        """Propose the due timers. Returns how long to wait, or None if no timer is left."""
+        now_ms = self._clock.unix_ms()
+        timers = first_timers(self._store, FIRST_ROWS)
+        if timers and timers[-1].at_ms <= now_ms:
+            timers = first_timers(self._store, ROWS_MAX)
+        self._proposed &= {timer.key for timer in timers}
+        self._next_ms = None
+        self._is_late = bool(timers) and timers[0].at_ms <= now_ms
+        steps = 0
+        for timer in timers:
+            if timer.at_ms > now_ms:
+                self._next_ms = timer.at_ms
+                return min(SLEEP_MAX_S, (timer.at_ms - now_ms) / 1000 + 0.001)
+            if self._term.is_full or steps >= STEPS_MAX:
+                return FULL_PAUSE_S
+            if timer.key in self._proposed:
+                continue
+            self._proposed.add(timer.key)
+            is_step = timer.kind is TimerKind.SCHEDULE
+            steps += is_step
+            command = self._schedules.step(timer, now_ms) if is_step else FireTimer(timer.key)
+            self._term.propose(partition_key_of_id(timer.invocation), command)
+        return SLEEP_MAX_S if self._proposed else None

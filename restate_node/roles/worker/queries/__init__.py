@@ -1,0 +1,1 @@
+"""The rows of a partition for SQL, page by page. `introspection` is the entry."""

@@ -1,0 +1,359 @@
+"""Pages of invocations from the index: by time, or counted.
+
+    ReadRows(NEWEST_FIRST) ─▶ the ends of the groups, merged ─▶ records ─▶ rows
+             COUNTED       ─▶ the groups ─▶ a row for each, and how many there are like it
+
+The index has the stored stages. Only the leader's invoker knows which invocations are running.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.invocation_groups import (
+    ALWAYS,
+    Group,
+    InvokedGroup,
+    Member,
+    Order,
+    Period,
+    Traits,
+    members,
+    one_of_each_key,
+    place_of,
+)
+from restate_node.protocol.partition.invocation_index import InvocationIndex
+from restate_node.protocol.partition.invocation_table import (
+    INVOCATION,
+    Stage,
+)
+from restate_node.roles.worker.queries.invocation_rows import (
+    View,
+    Wanted,
+    invocation_values,
+    status_of_run,
+    status_values,
+)
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.introspection import (
+    COUNTED_COLUMNS,
+    LISTED_TABLES,
+    PARTITION_TABLES,
+    SYS_INVOCATION,
+    SqlTable,
+)
+from restate_node.types.messages.invocations import Reading, ReadRows, Rows
+
+MEMBERS_AT_ONCE: Final = 16
+"""The invocations read between two checks of the time. Most lists need fewer per partition."""
+MEMBERS_MAX: Final = 128
+"""Invocations that one page looks at, each by a read of its own."""
+COST_BY_TIME: Final = 5
+"""The cost of reading a row by time, relative to reading it by key."""
+INVOKED_MAX: Final = 1000
+"""Invocations with rows of their own among counted ones."""
+POSITION: Final = b"\x00"
+"""The prefix of `after` in these pages. No key has it, so a leader without an index starts at the
+beginning, and its answer shows that it did not use the index.
+"""
+_TIME_BYTES: Final = 8
+_OLDEST_FIRST: Final = Order(newest_first=False)
+_ORDERS: Final = {
+    Reading.NEWEST_FIRST: Order(newest_first=True),
+    Reading.OLDEST_FIRST: _OLDEST_FIRST,
+    Reading.LAST_CHANGED_FIRST: Order(newest_first=True, by_creation=False),
+    Reading.FIRST_CHANGED_FIRST: Order(newest_first=False, by_creation=False),
+}
+_OLDEST: Final = frozenset(["created_at", "id"])
+_STATUSES: Final = {
+    Stage.INBOXED: frozenset(["pending"]),
+    Stage.READY: frozenset(["ready"]),
+    Stage.INVOKED: frozenset(["ready", "running", "backing-off"]),
+}
+"""The statuses in sys_invocation for these stages. Other statuses have the name of their stage."""
+
+
+def read_listed(
+    view: View, table: SqlTable, request: ReadRows, wanted: Wanted, is_late: Callable[[], bool]
+) -> Rows | None:
+    """Read a page in the requested way; None if it can only be read by key."""
+    if not view.index.is_complete or request.invocation is not None or request.key is not None:
+        return None
+    known = view.index.groups
+    groups = _fitting(known, table, request)
+    if request.reading in _COUNTING:
+        counted = _COUNTING[request.reading](view, table, groups, wanted)
+        if counted is None:
+            return None
+        rows = [[*table.row(values, request.columns), number] for values, number in counted]
+        return Rows(rows, None, request.reading)
+    if request.after and not request.after.startswith(POSITION):
+        return None
+    if request.reading is Reading.ONE_OF_EACH_KEY:
+        return _one_of_each_key(view, table, groups, request, wanted, is_late)
+    if request.reading is Reading.SELECTED:
+        selected = sum(_expected(group, request) for group in groups.values())
+        if selected * COST_BY_TIME > sum(group.size for group in known.values()):
+            return None
+        request = replace(request, reading=Reading.NEWEST_FIRST)
+    return _by_time(view, table, list(groups.values()), request, wanted, is_late)
+
+
+def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
+    """The partition's time for `Bounds`; None if the index cannot tell. This reads no row."""
+    order = _ORDERS.get(request.reading)
+    if order is None or request.table not in LISTED_TABLES or not index.is_complete:
+        return None
+    groups = _fitting(index.groups, PARTITION_TABLES[request.table], request)
+    times_ms = map(order.nearest, groups.values())
+    if order.newest_first:
+        return max(times_ms, default=ALWAYS.from_ms)
+    return min(times_ms, default=ALWAYS.before_ms)
+
+
+def _fitting(
+    groups: Mapping[Traits, Group], table: SqlTable, request: ReadRows
+) -> dict[Traits, Group]:
+    return {t: g for t, g in groups.items() if g.size and _fits(t, g, table, request)}
+
+
+def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> bool:
+    """Whether members of this group may match the request."""
+    if request.service is not None and traits.service != request.service:
+        return False
+    if request.services is not None and traits.service not in request.services:
+        return False
+    if request.handlers is not None and traits.handler not in request.handlers:
+        return False
+    if request.has_failed is not None and traits.has_failed is not request.has_failed:
+        return False
+    if traits.stage is not Stage.COMPLETED:
+        if request.ended_from_ms is not None:
+            return False
+    elif request.deployments is not None and traits.deployment not in request.deployments:
+        return False
+    if request.is_timed:
+        created = _created(group, request)
+        if group.newest_ms < created.from_ms or group.oldest_ms >= created.before_ms:
+            return False
+    return request.statuses is None or not _statuses(table, traits.stage).isdisjoint(
+        request.statuses
+    )
+
+
+def _statuses(table: SqlTable, stage: Stage) -> frozenset[str]:
+    stored = frozenset([stage.text])
+    return _STATUSES.get(stage, stored) if table is SYS_INVOCATION else stored
+
+
+def _expected(group: Group, request: ReadRows) -> float:
+    """Estimate how many members match, assuming that they were created at a steady rate."""
+    created, end_ms = _created(group, request), group.newest_ms + 1
+    wanted_ms = min(created.before_ms, end_ms) - max(created.from_ms, group.oldest_ms)
+    return group.size * wanted_ms / (end_ms - group.oldest_ms)
+
+
+def _created(group: Group, request: ReadRows) -> Period:
+    """The period in which the matching members of a group may have been created."""
+    from_ms = request.created_from_ms
+    if request.ended_from_ms is not None:
+        from_ms = max(from_ms, request.ended_from_ms - group.longest_ms)
+    before_ms = ALWAYS.before_ms
+    if request.created_before_ms is not None:
+        before_ms = request.created_before_ms
+    return Period(from_ms, before_ms)
+
+
+# ---------------------------------------------------------------- by time
+
+
+def _by_time(
+    view: View,
+    table: SqlTable,
+    groups: list[Group],
+    request: ReadRows,
+    wanted: Wanted,
+    is_late: Callable[[], bool],
+) -> Rows:
+    order = _ORDERS[request.reading]
+    values = invocation_values if table is SYS_INVOCATION else status_values
+    rows: list[list[Any]] = []
+    found = members(
+        view.store,
+        groups,
+        order,
+        _member(request.after),
+        lambda group: _created(group, request) if order.by_creation else ALWAYS,
+    )
+    for looked_at, member in enumerate(found, 1):
+        key = INVOCATION + member.invocation
+        raw = view.store.get(key)
+        assert raw is not None, f"the index has {id_text(member.invocation)}, the table has not"
+        row = values(view, key, raw, wanted)
+        if row is not None and (request.statuses is None or row["status"] in request.statuses):
+            rows.append(table.row(row, request.columns))
+        is_due = looked_at % MEMBERS_AT_ONCE == 0 and (looked_at >= MEMBERS_MAX or is_late())
+        is_through = request.through_ms is None or order.is_beyond(member.at_ms, request.through_ms)
+        if (len(rows) >= request.rows_max and is_through) or is_due:
+            return Rows(rows, _position(member), request.reading)
+    return Rows(rows, None, request.reading)
+
+
+def _position(member: Member) -> bytes:
+    return POSITION + member.at_ms.to_bytes(_TIME_BYTES, "big") + member.invocation
+
+
+def _member(after: bytes) -> Member | None:
+    if not after:
+        return None
+    end = len(POSITION) + _TIME_BYTES
+    at_ms = int.from_bytes(after[len(POSITION) : end], "big")
+    return Member(at_ms, RawInvocationId(after[end:]))
+
+
+def _one_of_each_key(
+    view: View,
+    table: SqlTable,
+    groups: dict[Traits, Group],
+    request: ReadRows,
+    wanted: Wanted,
+    is_late: Callable[[], bool],
+) -> Rows:
+    """Read group by group. `after` is the position in the first unfinished group."""
+    values = invocation_values if table is SYS_INVOCATION else status_values
+    rows: list[list[Any]] = []
+    place = _member(request.after) or Member(0, RawInvocationId(b""))
+    ended = [(g.number, t, g) for t, g in groups.items() if t.stage is Stage.COMPLETED]
+    for number, traits, group in sorted(ended):
+        if number < place.at_ms:
+            continue
+        after = place.invocation if number == place.at_ms else b""
+        for invocation in one_of_each_key(view.store, traits, group, after):
+            key = INVOCATION + invocation
+            raw = view.store.get(key)
+            assert raw is not None, f"the index has {id_text(invocation)}, the table has not"
+            row = values(view, key, raw, wanted)
+            assert row is not None, f"the index has {id_text(invocation)}, which is forgotten"
+            rows.append(table.row(row, request.columns))
+            is_due = len(rows) % MEMBERS_AT_ONCE == 0 and (len(rows) >= MEMBERS_MAX or is_late())
+            if len(rows) >= request.rows_max or is_due:
+                return Rows(rows, _position(Member(number, invocation)), request.reading)
+    return Rows(rows, None, request.reading)
+
+
+# ---------------------------------------------------------------- counted
+
+
+Counted = list[tuple[dict[str, Any], int]]
+"""Values that invocations have in common, and how many have them."""
+
+
+def _counted(
+    view: View, table: SqlTable, groups: dict[Traits, Group], wanted: Wanted
+) -> Counted | None:
+    if not wanted <= COUNTED_COLUMNS | _OLDEST:
+        return None
+    runs = _runs(view, groups) if table is SYS_INVOCATION and "status" in wanted else {}
+    counted: Counted = []
+    alike: dict[tuple[Any, ...], list[Group]] = {}
+    for traits, group in groups.items():
+        if traits in runs:
+            counted += _counted_runs(view, traits, group, runs[traits], wanted)
+        else:
+            values = _values(traits, _status(table, traits.stage), None, wanted)
+            alike.setdefault(tuple(values.items()), []).append(group)
+    for values, same in alike.items():
+        row = dict(values)
+        if not wanted.isdisjoint(_OLDEST):
+            oldest = next(members(view.store, same, _OLDEST_FIRST))
+            row |= {"created_at": oldest.at_ms, "id": id_text(oldest.invocation)}
+        counted.append((row, sum(group.size for group in same)))
+    return counted
+
+
+def _counted_runs(
+    view: View, traits: Traits, group: Group, runs: dict[str, list[Member]], wanted: Wanted
+) -> Iterator[tuple[dict[str, Any], int]]:
+    """Count an invoked group by status. Members that the invoker has not begun are ready."""
+    for status, running in runs.items():
+        yield _values(traits, status, min(running), wanted), len(running)
+    known = {member for running in runs.values() for member in running}
+    if group.size > len(known):
+        others = members(view.store, [group], _OLDEST_FIRST)
+        oldest = next(member for member in others if member not in known)
+        yield _values(traits, "ready", oldest, wanted), group.size - len(known)
+
+
+def _counted_but_invoked(
+    view: View, table: SqlTable, groups: dict[Traits, Group], wanted: Wanted
+) -> Counted | None:
+    invoked = [(t, g) for t, g in groups.items() if t.stage is Stage.INVOKED]
+    too_many = sum(group.size for _, group in invoked) > INVOKED_MAX
+    if table is SYS_INVOCATION or too_many or not wanted <= COUNTED_COLUMNS | {"id"}:
+        return None
+    ended = {t: g for t, g in groups.items() if t.stage is not Stage.INVOKED}
+    counted = _counted(view, table, ended, wanted - {"id"})
+    assert counted is not None, "all these columns are counted"
+    for traits, group in invoked:
+        for member in members(view.store, [group], _OLDEST_FIRST):
+            values = _values(traits, traits.stage.name.lower(), member, wanted)
+            counted.append((values, 1))
+    return counted
+
+
+_COUNTING: Final = {
+    Reading.COUNTED: _counted,
+    Reading.COUNTED_BUT_INVOKED: _counted_but_invoked,
+}
+
+
+def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, list[Member]]]:
+    """The runs that the invoker has begun, by group and status."""
+    found: dict[Traits, dict[str, list[Member]]] = {}
+    runs = {run.invocation: run for run in view.invoker.begun()}
+    for invocation, traits, created_at_ms in _places(view, groups, set(runs)):
+        member, status = Member(created_at_ms, invocation), status_of_run(runs[invocation])
+        found.setdefault(traits, {}).setdefault(status, []).append(member)
+    return found
+
+
+def _places(
+    view: View, groups: dict[Traits, Group], left: set[RawInvocationId]
+) -> Iterator[tuple[RawInvocationId, Traits, int]]:
+    """Those of `left` that are in an invoked group, with the group and their time of creation."""
+    with_rows: set[Traits] = set()
+    for traits, group in groups.items():
+        if isinstance(group, InvokedGroup):
+            for invocation in left & group.places.keys():
+                left.remove(invocation)
+                yield invocation, traits, group.places[invocation].created_at_ms
+        elif traits.stage is Stage.INVOKED:
+            with_rows.add(traits)
+    for invocation in left if with_rows else ():
+        row = view.store.get(INVOCATION + invocation)
+        if row and (place := place_of(invocation, row)) and place.traits in with_rows:
+            yield invocation, place.traits, place.created_at_ms
+
+
+def _status(table: SqlTable, stage: Stage) -> str:
+    """The status of an invocation that the invoker is not running."""
+    statuses = _statuses(table, stage)
+    return "ready" if "ready" in statuses else min(statuses)
+
+
+def _values(traits: Traits, status: str, member: Member | None, wanted: Wanted) -> dict[str, Any]:
+    result = "failure" if traits.has_failed else "success"
+    values: dict[str, Any] = {
+        "target_service_name": traits.service,
+        "target_handler_name": traits.handler,
+        "target_service_ty": traits.kind.service_type.value,
+        "status": status,
+        "completion_result": result if traits.stage is Stage.COMPLETED else None,
+        "pinned_deployment_id": traits.deployment,
+    }
+    if member is not None:
+        values |= {"created_at": member.at_ms, "id": id_text(member.invocation)}
+    return {name: value for name, value in values.items() if name in wanted}

@@ -1,0 +1,300 @@
+"""The columns of invocations: what is stored of each, and what the leader's invoker is doing.
+
+    sys_invocation_status  = stored
+    sys_invocation_state   =          attempts
+    sys_invocation         = stored + attempts
+
+A column is a function of the record, called only if the query reads that column: a list of ids must
+be cheaper than a list of all columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from restate_node import RESTATE_VERSION
+from restate_node.protocol.invocation.awaiting import is_runnable
+from restate_node.protocol.partition.flow.scheduler import queue_of
+from restate_node.protocol.partition.flow.tree import read_ticket
+from restate_node.protocol.partition.invocation_groups import IndexReader
+from restate_node.protocol.partition.invocation_index import InvocationIndex
+from restate_node.protocol.partition.invocation_table import (
+    InvocationRecord,
+    Stage,
+    decode_invocation,
+)
+from restate_node.protocol.partition.journal_events import failure_of_pause, last_transient_error
+from restate_node.protocol.partition.lifecycle import arrivals
+from restate_node.protocol.partition.tables import KIND_BYTES
+from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
+from restate_node.types import introspection as sql
+from restate_node.types.execution.invocations import (
+    Failure,
+    Origin,
+    RawInvocationId,
+    id_text,
+    partition_key_of_id,
+)
+from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.rules import queue_id_text
+
+Values = Mapping[str, Any]
+Wanted = frozenset[str]
+"""The columns that the query reads; others may be left out."""
+_Column = Callable[[RawInvocationId, InvocationRecord], Any]
+
+
+class Tables(IndexReader, Protocol):
+    """Tables for queries, which read a limited number of bytes at once, or only keys."""
+
+    def scan_some(
+        self, start: bytes, end: bytes, *, rows_max: int, bytes_max: int, keys_only: bool
+    ) -> list[tuple[bytes, bytes]]:
+        """Rows as from `scan`, up to either limit, at least one. With `keys_only`, values are
+        empty.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """Where rows come from: the tables, and what the leader's invoker is doing."""
+
+    store: Tables
+    index: InvocationIndex
+    invoker: Invoker
+    services: Services
+    now_ms: int = 0
+
+
+def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+    """A row of sys_invocation; None for a forgotten one."""
+    invocation = RawInvocationId(key[KIND_BYTES:])
+    record = decode_invocation(invocation, raw)
+    if record.is_forgotten:
+        return None
+    run = view.invoker.find(invocation)
+    values = _stored(invocation, record, wanted)
+    if record.stage is Stage.PAUSED and wanted & _ATTEMPTS:
+        failure = failure_of_pause(view.store, invocation, record)
+        values |= {} if failure is None else columns_of_description(failure)
+    if record.target.scope and wanted & _ATTEMPTS:
+        values |= _backoff(view, invocation, record)
+    if run is not None and wanted & _ATTEMPTS:
+        values |= _attempts(view, run)
+    if "status" in wanted:
+        values["status"] = status_of(record, run)
+    return values
+
+
+def status_values(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+    """A row of sys_invocation_status; None for a forgotten one."""
+    invocation = RawInvocationId(key[KIND_BYTES:])
+    record = decode_invocation(invocation, raw)
+    if record.is_forgotten:
+        return None
+    return _stored(invocation, record, wanted)
+
+
+def state_values(view: View, key: bytes, _: bytes, wanted: Wanted) -> Values | None:
+    """A row of sys_invocation_state; None for one that the invoker does not know."""
+    invocation = RawInvocationId(key[KIND_BYTES:])
+    run = view.invoker.find(invocation)
+    if run is None:
+        return None
+    attempts = _attempts(view, run) if wanted & _ATTEMPTS else {}
+    return {
+        **attempts,
+        "partition_key": partition_key_of_id(invocation),
+        "id": id_text(invocation),
+        "in_flight": run.attempt is not None,
+    }
+
+
+# ---------------------------------------------------------------- stored
+
+
+def _stored(
+    invocation: RawInvocationId, record: InvocationRecord, wanted: Wanted
+) -> dict[str, Any]:
+    return {name: column(invocation, record) for name, column in _stored_columns(wanted)}
+
+
+@lru_cache(maxsize=16)
+def _stored_columns(wanted: Wanted) -> list[tuple[str, _Column]]:
+    return [(name, column) for name, column in _STORED.items() if name in wanted]
+
+
+def _of_caller(read: Callable[[Any], Any]) -> _Column:
+    """A column that only calls of other handlers have."""
+
+    def column(_: RawInvocationId, record: InvocationRecord) -> Any:
+        caller = record.caller if record.origin is Origin.SERVICE else None
+        return None if caller is None else read(caller)
+
+    return column
+
+
+def _of_point(read: Callable[[AwaitPoint], Any]) -> _Column:
+    """A column that only suspended invocations have."""
+
+    def column(_: RawInvocationId, record: InvocationRecord) -> Any:
+        return None if record.awaiting is None else read(record.awaiting)
+
+    return column
+
+
+def canonical_id(invocation: RawInvocationId, record: InvocationRecord) -> str:
+    """The id, and a number that distinguishes it from earlier invocations with the same id."""
+    return f"{id_text(invocation)}_{record.created_at_ms}"
+
+
+def _queue_id(invocation: RawInvocationId, record: InvocationRecord) -> str | None:
+    if not record.target.scope:
+        return None
+    return queue_id_text(queue_of(invocation, record.target, record.limit_key).id)
+
+
+def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
+    match record.origin:
+        case Origin.SERVICE if record.caller is not None:
+            return "service"
+        case Origin.RESTART_AS_NEW if record.restarted_from is not None:
+            return "restart_as_new"
+        case _:
+            return "ingress"
+
+
+def _restarted_from(_: RawInvocationId, record: InvocationRecord) -> str | None:
+    former = record.restarted_from if record.origin is Origin.RESTART_AS_NEW else None
+    return None if former is None else id_text(former)
+
+
+def _completion_result(_: RawInvocationId, record: InvocationRecord) -> str | None:
+    if record.stage is not Stage.COMPLETED:
+        return None
+    return "failure" if isinstance(record.outcome, Failure) else "success"
+
+
+def _completion_failure(_: RawInvocationId, record: InvocationRecord) -> str | None:
+    outcome = record.outcome
+    if record.stage is not Stage.COMPLETED or not isinstance(outcome, Failure):
+        return None
+    return f"[{outcome.code}] {outcome.message}"
+
+
+def _future_json(point: AwaitPoint) -> str:
+    singles: list[Any] = [{"Single": {"CompletionId": n}} for n in point.completions]
+    singles += [{"Single": {"SignalIndex": n}} for n in point.signals]
+    singles += [{"Single": {"SignalName": name}} for name in point.named_signals]
+    singles += [msgspec.json.decode(_future_json(nested)) for nested in point.nested]
+    name = point.combinator.name.title().replace("_", "")
+    return msgspec.json.encode({name: singles}).decode()
+
+
+_STORED: Final[Mapping[str, _Column]] = {
+    "partition_key": lambda i, _: partition_key_of_id(i),
+    "id": lambda i, _: id_text(i),
+    "canonical_id": canonical_id,
+    "status": lambda _, r: r.stage.text,
+    "vqueue_id": _queue_id,
+    "target": lambda _, r: str(r.target),
+    "target_service_name": lambda _, r: r.target.service,
+    "target_service_key": lambda _, r: r.target.key if r.target.kind.is_keyed else None,
+    "target_handler_name": lambda _, r: r.target.handler,
+    "target_service_ty": lambda _, r: r.target.kind.service_type.value,
+    "scope": lambda _, r: r.target.scope,
+    "limit_key": lambda _, r: r.limit_key,
+    "idempotency_key": lambda _, r: r.idempotency_key,
+    "invoked_by": _invoked_by,
+    "invoked_by_service_name": _of_caller(lambda caller: caller.target.service),
+    "invoked_by_id": _of_caller(lambda caller: id_text(caller.invocation)),
+    "invoked_by_target": _of_caller(lambda caller: str(caller.target)),
+    "restarted_from": _restarted_from,
+    "pinned_deployment_id": lambda _, r: None if r.pinned is None else r.pinned.deployment,
+    "pinned_service_protocol_version": lambda _, r: (
+        None if r.pinned is None else r.pinned.protocol_version
+    ),
+    "trace_id": lambda _, r: (
+        r.trace.start.trace_id if r.trace and r.trace.start.is_sampled else None
+    ),
+    "journal_size": lambda _, r: r.entries,
+    "journal_commands_size": lambda _, r: r.commands,
+    "created_at": lambda _, r: r.created_at_ms,
+    "created_using_restate_version": lambda _i, _r: RESTATE_VERSION,
+    "modified_at": lambda _, r: r.modified_at_ms,
+    "inboxed_at": lambda _, r: r.inboxed_at_ms,
+    "scheduled_at": lambda _, r: r.scheduled_at_ms,
+    "scheduled_start_at": lambda _, r: r.start_at_ms,
+    "running_at": lambda _, r: r.running_at_ms,
+    "completed_at": lambda _, r: r.completed_at_ms,
+    "completion_retention": lambda _, r: r.retention.outcome_ms,
+    "journal_retention": lambda _, r: r.retention.journal_ms,
+    "suspended_waiting_for_completions": _of_point(lambda point: sorted(point.completions)),
+    "suspended_waiting_for_signals": _of_point(lambda point: sorted(point.signals)),
+    "suspended_waiting_future_json": _of_point(_future_json),
+    "completion_result": _completion_result,
+    "completion_failure": _completion_failure,
+}
+
+
+# ---------------------------------------------------------------- attempts
+
+_ATTEMPTS: Final = frozenset(sql.SYS_INVOCATION_STATE.names) - {"partition_key", "id", "in_flight"}
+
+
+def status_of(record: InvocationRecord, run: InvocationRun | None) -> str:
+    """The status as sys_invocation shows it."""
+    match record.stage:
+        case Stage.INBOXED:
+            return "pending"
+        case Stage.INVOKED:
+            return "ready" if run is None else status_of_run(run)
+        case _:
+            return record.stage.name.lower()
+
+
+def status_of_run(run: InvocationRun) -> str:
+    """The status of an invocation in the stage invoked."""
+    if run.attempt is None and run.next_retry_ms is not None:
+        return "backing-off"
+    return "running" if run.last_start_ms is not None else "ready"
+
+
+def _backoff(view: View, invocation: RawInvocationId, record: InvocationRecord) -> dict[str, Any]:
+    """Columns of an invocation that freed its slots after a failure, and so left the invoker."""
+    ticket = read_ticket(view.store, invocation)
+    if ticket is None or ticket.backoff is None:
+        return {}
+    failure = last_transient_error(view.store, invocation, record)
+    described: Values = {} if failure is None else columns_of_description(failure)
+    return {**described, "retry_count": ticket.backoff.retry_count, "next_retry_at": ticket.due_ms}
+
+
+def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:
+    values: dict[str, Any] = {
+        "retry_count": run.retry_count + (run.attempt is not None),
+        "last_start_at": run.last_start_ms,
+        "next_retry_at": run.next_retry_ms,
+        "last_attempt_deployment_id": run.deployment,
+        "last_attempt_server": run.server,
+    }
+    attempt, failure = run.attempt, run.last_failure
+    if attempt is not None and attempt.server is not None:
+        values["last_attempt_server"] = attempt.server
+    if attempt is not None and attempt.awaiting is not None:
+        # An SDK may report that it waits for a notification that has already arrived.
+        known = arrivals(view.store, view.services.journal, run.invocation, attempt.told)
+        if not is_runnable(attempt.awaiting, known):
+            values["last_awaiting_on_future_json"] = _future_json(attempt.awaiting)
+    if failure is not None:
+        values |= columns_of(failure)
+    return values

@@ -1,0 +1,60 @@
+"""Cells of SQL tables that contain large values. A page is read within one turn of the loop, and
+these cells are filled afterwards, one piece in each turn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from io import BytesIO
+
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, pieces_of
+from restate_node.runtime.ports import StoreError
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.steps import Steps
+from restate_node.wire.service_pieces import Part, size_of_parts
+
+
+@dataclass(frozen=True, slots=True)
+class LargeCell:
+    """Bytes or a text that are not read yet."""
+
+    store: TableReader
+    parts: list[Part]
+    as_text: bool = False
+
+    def __len__(self) -> int:
+        return size_of_parts(self.parts)
+
+    def pieces(self) -> Iterator[bytes]:
+        """The content, in order."""
+        for part in self.parts:
+            yield from (part,) if isinstance(part, bytes) else pieces_of(self.store, part)
+
+    def steps(self) -> Steps[bytes | str | None]:
+        """Read it step by step. Raises RpcFailure, after which the caller reads the page again."""
+        content = BytesIO()
+        try:
+            for piece in self.pieces():
+                content.write(piece)
+                yield
+        except (ValueDeleted, StoreError) as error:
+            raise RpcFailure(RpcCode.NOT_READY, str(error)) from None
+        return _text(content.getvalue()) if self.as_text else content.getvalue()
+
+
+def cell_of(
+    store: TableReader, value: bytes, *, as_text: bool = False
+) -> LargeCell | bytes | str | None:
+    """The cell for a value that may be a reference. Bytes that are not UTF-8 have no text."""
+    if (large := large_value_in(store, value)) is not None:
+        return LargeCell(store, [large], as_text)
+    return _text(value) if as_text else value
+
+
+def _text(raw: bytes) -> str | None:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return None

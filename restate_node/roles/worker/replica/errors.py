@@ -1,0 +1,64 @@
+"""Errors that stop a processor. It retries after growing pauses, and the node keeps running."""
+
+from __future__ import annotations
+
+from restate_node.types.log.offsets import Lsn
+
+
+class CannotProceed(Exception):
+    """An immediate retry would fail, too: an operator or another node must act first."""
+
+
+class TrimGapEncountered(Exception):
+    """The records that this store lacks, up to `last`, were trimmed: a snapshot must bring them."""
+
+    def __init__(self, last: Lsn) -> None:
+        super().__init__(f"a log trim gap was encountered: records up to LSN {last} are gone")
+        self.last = last
+
+
+class NoRepository(CannotProceed):
+    """The records were trimmed, and no snapshot repository is configured."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "A log trim gap was encountered, but no snapshot repository is configured!"
+        )
+
+
+class NoSnapshotAvailable(CannotProceed):
+    """The records were trimmed, and the repository has no snapshot of the partition."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "A log trim gap was encountered, but no snapshot is available for this partition!"
+        )
+
+
+class SnapshotBeforeTarget(CannotProceed):
+    """The records were trimmed, and all snapshots end before the trim point."""
+
+    def __init__(self) -> None:
+        super().__init__("The latest available snapshot is from an LSN before the target LSN!")
+
+
+class UnusableSnapshot(CannotProceed):
+    """The snapshot holds another range of keys than this partition."""
+
+
+class StoreAheadOfLog(CannotProceed):
+    """The store has applied records that the log does not have. The log has lost data, or the store
+    belongs to another log."""
+
+    def __init__(self, applied: Lsn, tail: Lsn) -> None:
+        super().__init__(
+            f"the store has applied LSN {applied}, but the log ends before {tail}: restore the "
+            "log, or remove this partition's database to rebuild it"
+        )
+
+
+class UnreadableRecord(CannotProceed):
+    """A record cannot be decoded; to skip it would make this replica differ from others."""
+
+    def __init__(self, lsn: Lsn, reason: str) -> None:
+        super().__init__(f"LSN {lsn}: {reason}")

@@ -1,0 +1,77 @@
+"""The log interface that a partition processor needs. `bifrost.log.Bifrost` implements it.
+
+Processors know nothing of segments and loglets: a log has a tail, takes batches, and is read from
+an LSN on. The interface is small, so that tests can implement a log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from restate_node.bifrost.errors import AppendFailed
+from restate_node.protocol.log.read_cursor import Gap, RecordRun
+from restate_node.types.ids import LogId
+from restate_node.types.log.offsets import LogTail, Lsn
+from restate_node.types.log.records import RecordBatch
+
+
+class FoundTail(Protocol):
+    """Where a log ends."""
+
+    @property
+    def tail(self) -> LogTail: ...
+
+
+class LogReader(Protocol):
+    """Reads a log from a position."""
+
+    @property
+    def tail(self) -> Lsn:
+        """The committed tail as far as it is known without asking."""
+        ...
+
+    async def next(self, bytes_max: int) -> Sequence[RecordRun | Gap]:
+        """At least one delivery; contiguous, each LSN once. Cancellation-safe."""
+        ...
+
+
+class LogAppender(Protocol):
+    """Appends batches in order. It may write a batch twice."""
+
+    @property
+    def is_full(self) -> bool: ...
+
+    def submit(
+        self, batch: RecordBatch, on_committed: Callable[[Lsn | AppendFailed], None]
+    ) -> None:
+        """Queue a batch. `on_committed` is called once, later."""
+        ...
+
+    async def append(self, batch: RecordBatch) -> Lsn:
+        """Submitted before the first suspension; raises AppendFailed."""
+        ...
+
+    async def run(self) -> None:
+        """The owner runs this as a task. Appends that are pending when it ends fail."""
+        ...
+
+
+class Log(Protocol):
+    """All logs of the cluster."""
+
+    async def ensure_log(self, log: LogId) -> None:
+        """Create it unless it exists; raises LogUnavailable."""
+        ...
+
+    def appender(self, log: LogId) -> LogAppender: ...
+
+    def reader(self, log: LogId, from_lsn: Lsn) -> LogReader: ...
+
+    async def find_tail(self, log: LogId) -> FoundTail:
+        """Raises UnknownLog, LogUnavailable."""
+        ...
+
+    async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
+        """Forget up to and including the LSN. Raises UnknownLog, LogUnavailable."""
+        ...

@@ -1,0 +1,242 @@
+"""The database of one partition on one node.
+
+    records of the log ─▶ Transaction ─ commit ─▶ `buffered_rows`: visible at once
+                                                    └─ when full ─▶ one WriteBatch, with the index
+                                                                      └─ flush ─▶ durable LSN
+
+It has no write-ahead log of its own, because the partition's log is one: after a crash the store is
+as it was at its last flush, or a little later, and says itself which records it still needs. Since
+the applied LSN is written together with what was applied, each record is applied once (P3).
+
+The index follows only before a write or a query. So it never sees most of the stages that a short
+invocation passes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.invocation_index import Change, InvocationIndex
+from restate_node.protocol.partition.invocation_table import INVOCATION
+from restate_node.protocol.partition.large_results import (
+    INLINE_BYTES_MAX,
+    is_split,
+    joined,
+    result_key,
+    split,
+    without_result,
+)
+from restate_node.protocol.partition.tables import KIND_BYTES, Mutation
+from restate_node.protocol.partition.transaction import Transaction
+from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
+from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreOptions
+from restate_node.types.data_format import Format, NewerFormat, objection
+from restate_node.types.ids import PartitionId
+from restate_node.types.log.offsets import Lsn
+
+DIRECTORY: Final = "db"
+WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
+STORE_OPTIONS: Final = StoreOptions(
+    (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES
+)
+BUSY_PAUSE_S: Final = 0.05
+
+
+def store_path(partition: PartitionId) -> str:
+    """`db/3`, below the node's data directory."""
+    return f"{DIRECTORY}/{partition}"
+
+
+class Summaries:
+    """An IndexReader of the same rows, in which large results of invocations are empty."""
+
+    def __init__(self, rows: BufferedRows) -> None:
+        self._rows = rows
+
+    def get(self, key: bytes) -> bytes | None:
+        row = self._rows.get(key)
+        return without_result(key, row) if row else None
+
+    def scan(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
+        rows = self._rows.scan(start, end, rows_max=rows_max)
+        return [(key, without_result(key, row)) for key, row in rows]
+
+    def scan_some(
+        self, start: bytes, end: bytes, *, rows_max: int, bytes_max: int, keys_only: bool
+    ) -> list[tuple[bytes, bytes]]:
+        """Scan with a limit on bytes, or for keys only."""
+        rows = self._rows.scan(
+            start, end, rows_max=rows_max, bytes_max=bytes_max, keys_only=keys_only
+        )
+        return [(key, without_result(key, row)) for key, row in rows]
+
+    def scan_back(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
+        """Scan backwards. Meant for the index, whose rows have no values."""
+        return self._rows.scan(start, end, rows_max=rows_max, reverse=True)
+
+
+class PartitionStore:
+    """A TableReader; changed by committing transactions."""
+
+    def __init__(self, partition: PartitionId, store: KeyValueStore) -> None:
+        """Raises StoreError, CorruptTable, NewerFormat."""
+        self._store = store
+        self._partition = partition
+        self._rows = BufferedRows(store)
+        self.summaries = Summaries(self._rows)
+        """For lists."""
+        self.commit_listeners: list[Callable[[Transaction], None]] = []
+        """Called after each commit, for readers that copy rows over several turns of the loop."""
+        if (reason := objection(self.format)) is not None:
+            raise NewerFormat(f"the database of partition {partition} has {reason}")
+        self._applied = tables.read_applied(self, partition)
+        self._durable = self._applied
+        self._unflushed_bytes = 0
+        self._index = InvocationIndex(self.summaries, self._applied)
+        self._indexed = self._applied
+        self._as_indexed: dict[bytes, bytes | None] = {}
+        """The former rows of the invocations that have changed since the LSN `_indexed`."""
+        self._index_is_unflushed = False
+
+    @staticmethod
+    async def open(disk: Disk, partition: PartitionId) -> PartitionStore:
+        """Open or create; blocks for a few fsyncs. Raises StoreError, CorruptTable, NewerFormat."""
+        store = disk.open_store(store_path(partition), STORE_OPTIONS)
+        try:
+            return PartitionStore(partition, store)
+        except BaseException:
+            await store.close()
+            raise
+
+    @property
+    def partition(self) -> PartitionId:
+        return self._partition
+
+    @property
+    def applied(self) -> Lsn:
+        """The last record whose consequences are visible."""
+        return self._applied
+
+    @property
+    def durable(self) -> Lsn:
+        """The last record that survives a crash for certain."""
+        return self._durable
+
+    @property
+    def format(self) -> int:
+        """The newest format that its rows may have."""
+        return tables.read_format(self, self._partition)
+
+    @property
+    def unflushed_bytes(self) -> int:
+        return self._unflushed_bytes
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next commit has to `write` first."""
+        return self._rows.is_full
+
+    @property
+    def index(self) -> InvocationIndex:
+        """For reading until the next commit; `build_index` completes it."""
+        self._update_index()
+        return self._index
+
+    def get(self, key: bytes) -> bytes | None:
+        row = self._rows.get(key)
+        return self._whole(key, row) if row and is_split(key, row) else row
+
+    def scan(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
+        rows = self._rows.scan(start, end, rows_max=rows_max)
+        return [(key, self._whole(key, row) if is_split(key, row) else row) for key, row in rows]
+
+    def _whole(self, key: bytes, row: bytes) -> bytes:
+        return joined(key, row, self._rows.get(result_key(key)))
+
+    def begin(self) -> Transaction:
+        """A transaction over the present rows; one at a time."""
+        return Transaction(self)
+
+    def commit(self, transaction: Transaction) -> None:
+        """Make it visible at once and whole. Raises StoreBusy (nothing has changed; try again) and
+        other StoreErrors (unknown; open the store anew).
+        """
+        applied = tables.read_applied(transaction, self._partition)
+        assert applied > self._applied, f"applied LSN would move from {self._applied} to {applied}"
+        if self._rows.is_full:
+            self.write()
+        beside: dict[bytes, bytes | None] = {}
+        for key, row in transaction.changes.items():
+            if key[:KIND_BYTES] != INVOCATION:
+                continue
+            if key not in self._as_indexed:
+                self._as_indexed[key] = self.summaries.get(key)
+            if (row is None or len(row) > INLINE_BYTES_MAX) and self.format >= Format.SECOND:
+                beside[key], beside[result_key(key)] = split(key, row) if row else (None, None)
+        changes = transaction.changes | beside if beside else transaction.changes
+        for start, end in transaction.cleared:
+            self._rows.clear(start, end)
+        self._rows.change(changes, transaction.size_bytes)
+        self._applied = applied
+        self._unflushed_bytes += transaction.size_bytes
+        for listener in self.commit_listeners:
+            listener(transaction)
+
+    def write(self) -> None:
+        """Move the buffered rows to the database. Raises StoreError, as `commit` does."""
+        self._update_index()
+        self._rows.write()
+
+    def _update_index(self) -> None:
+        if self._indexed == self._applied:
+            return
+        changed = [Mutation(key, self.summaries.get(key)) for key in self._as_indexed]
+        self._change_index(self._index.change(changed, self._as_indexed.get, self._applied))
+        self._indexed, self._as_indexed = self._applied, {}
+
+    def _change_index(self, change: Change) -> None:
+        self._rows.change({row.key: row.value for row in change.mutations})
+        self._index.written(change)
+
+    def build_index(self, rows_max: int) -> None:
+        """Index up to `rows_max` more invocations. Raises StoreError, as `commit` does."""
+        self.write()
+        if self._index.is_built:
+            self._index.read_invoked(self.summaries)
+            return
+        if not self._index.has_begun:
+            self._rows.clear(tables.INDEX, tables.successor(tables.INDEX))
+        self._change_index(self._index.build(self.summaries, rows_max, self._applied))
+        self._index_is_unflushed = True
+
+    async def flush(self) -> None:
+        """Make what is applied durable. Raises StoreError. Cancellation-safe."""
+        applied, flushed_bytes = self._applied, self._unflushed_bytes
+        if applied == self._durable and not self._index_is_unflushed:
+            return
+        while True:
+            try:
+                self.write()
+                break
+            except StoreBusy:
+                await asyncio.sleep(BUSY_PAUSE_S)
+        self._index_is_unflushed = False
+        await self._store.flush()
+        self._durable = max(self._durable, applied)
+        self._unflushed_bytes = max(0, self._unflushed_bytes - flushed_bytes)
+
+    async def export(self, path: str) -> Lsn:
+        """Write a copy to a directory of the same disk; it holds all records up to the LSN that is
+        returned, and perhaps some more. Raises StoreError.
+        """
+        applied = self._applied
+        await self.flush()
+        await self._store.checkpoint(path)
+        return applied
+
+    async def close(self) -> None:
+        """Release the files. Unflushed changes are replayed from the log later."""
+        await self._store.close()

@@ -1,0 +1,298 @@
+"""Runs one partition on this node, and restarts it after each failure.
+
+    ┌▶ open the store ─▶ replay, find the tail, flush, elections ─▶ failure ─▶ close ─▶ pause ┐
+    └──────────────────────────────── a life ◀────────────────────────────────────────────────┘
+
+A life is a group of tasks over one opened store; the first that fails ends it. After any failure, a
+new life begins: the store says up to where the log was applied, and the log has the rest. The pause
+before it grows until the replica catches up again. If an operator or another node must act first (a
+trim gap, a lost log), the pauses are longer, and the processor reports STARTING. A newer format
+stops the node: no partition of this release could go on.
+
+Cancelling `run` steps down, flushes within `CLOSE_TIMEOUT_S`, and closes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final, cast
+
+import structlog
+
+from restate_node.protocol.leadership import RunState
+from restate_node.protocol.log.durability import TrimQueue
+from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.effects import DurabilityAdvanced, Effect
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.leader.election import LeaderDuty
+from restate_node.roles.worker.leader.log_trimmer import LedPartition
+from restate_node.roles.worker.leader.work import LeaderWork
+from restate_node.roles.worker.replica.bootstrap import Bootstrap
+from restate_node.roles.worker.replica.errors import CannotProceed, TrimGapEncountered
+from restate_node.roles.worker.replica.index_building import complete_index
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.replay import Replay
+from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES, PartitionSnapshots
+from restate_node.runtime.ports import StoreError, StoreFull
+from restate_node.runtime.tasks import task_group
+from restate_node.types import metrics
+from restate_node.types.backoff import Backoff
+from restate_node.types.data_format import NewerFormat
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.processors import (
+    CreateSnapshot,
+    DetailedRunMode,
+    ProcessorStatus,
+    ReplayStatus,
+    RunMode,
+    SnapshotCreated,
+)
+from restate_node.types.partitions import Partition
+
+logger = structlog.get_logger(__name__)
+
+OPENING_GAP_S: Final = 0.01
+CLOSE_TIMEOUT_S: Final = 5.0
+RESTART_PAUSE_S: Final = 0.25
+PARKED_PAUSE_S: Final = 2.0
+PAUSE_MAX_S: Final = 60.0
+FULL_PAUSE_MAX_S: Final = 4.0
+"""The longest pause on a full disk. It is short: an operator may free space at any time."""
+
+DETAILED_MODES: Final = {
+    RunState.FOLLOWER: DetailedRunMode.FOLLOWER,
+    RunState.CLAIMING: DetailedRunMode.CANDIDATE,
+    RunState.CANDIDATE: DetailedRunMode.CANDIDATE,
+    RunState.BECOMING_LEADER: DetailedRunMode.BECOMING_LEADER,
+    RunState.LEADER: DetailedRunMode.LEADER,
+}
+
+
+class ProcessorLife:
+    """One opened store and the tasks that use it."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        context: WorkerContext,
+        asked_to_lead: asyncio.Event,
+    ) -> None:
+        self.store = store
+        self._context = context
+        self.duty = LeaderDuty(partition, store, context, asked_to_lead)
+        self.replay = Replay(partition, store, context, self._applied, self._is_leader)
+        self.trims = TrimQueue()
+        recorded = tables.read_durable_point(store, partition.id)
+        if recorded is not None:
+            self.trims.note(recorded.lsn, recorded.unix_ms)
+        repository = context.snapshots
+        self.snapshots: PartitionSnapshots | None = None
+        if repository is not None:
+            self.snapshots = PartitionSnapshots(partition, store, context, repository)
+
+    async def run(self) -> None:
+        """Run until cancelled or a task fails. Raises the failures in an ExceptionGroup."""
+        try:
+            async with task_group() as group:
+                group.create_task(self.replay.run())
+                group.create_task(self.replay.find_target())
+                group.create_task(self.replay.keep_flushed())
+                group.create_task(complete_index(self.store, self._context))
+                group.create_task(self.duty.run(self.replay))
+                if self.snapshots is not None:
+                    group.create_task(self.snapshots.run(self._is_active_leader))
+        finally:
+            self.duty.stop()
+
+    def _applied(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            if type(effect) is DurabilityAdvanced:
+                self.trims.note(effect.point, effect.unix_ms)
+        self.duty.applied(effects)
+
+    def _is_leader(self) -> bool:
+        return self.duty.leadership.is_leader
+
+    def _is_active_leader(self) -> bool:
+        return self.replay.status is ReplayStatus.ACTIVE and self._is_leader()
+
+
+class PartitionProcessor:
+    """The handle; `run` is one task of kind PARTITION_PROCESSOR."""
+
+    def __init__(self, partition: Partition, context: WorkerContext) -> None:
+        self._partition = partition
+        self._context = context
+        self._asked_to_lead = asyncio.Event()
+        self._planned_mode = RunMode.FOLLOWER
+        self._life: ProcessorLife | None = None
+        self._failures = 0
+        self._bootstrap = Bootstrap(partition, context)
+
+    @property
+    def life(self) -> ProcessorLife | None:
+        """For reading; None between two lives."""
+        return self._life
+
+    @property
+    def store(self) -> PartitionStore | None:
+        """The open store, for reading; None between two lives."""
+        return None if self._life is None else self._life.store
+
+    def order(self, mode: RunMode) -> None:
+        """Take an order of the controller. LEADER starts a campaign, unless one is running or won.
+        FOLLOWER lets a leader continue until its successor is announced.
+        """
+        self._planned_mode = mode
+        if mode is RunMode.FOLLOWER:
+            self._asked_to_lead.clear()
+        elif self._life is None or self._life.duty.leadership.state is RunState.FOLLOWER:
+            self._asked_to_lead.set()
+
+    @property
+    def work(self) -> LeaderWork:
+        """The leader's work. Raises RpcFailure while this processor does not lead."""
+        if self._life is None:
+            text = f"partition {self._partition.id} does not run here now"
+            raise RpcFailure(RpcCode.NOT_READY, text)
+        return self._life.duty.work
+
+    def led(self) -> LedPartition | None:
+        """What the trimmer of logs needs, if this node leads the partition."""
+        life = self._life
+        if life is None or not life.duty.leadership.is_leader:
+            return None
+        recorded = tables.read_durable_point(life.store, self._partition.id)
+        return LedPartition(
+            self._partition,
+            None if life.snapshots is None else life.snapshots.archived,
+            life.store.durable,
+            None if recorded is None else recorded.lsn,
+            life.trims,
+            life.duty.propose,
+        )
+
+    async def create_snapshot(self, request: CreateSnapshot) -> SnapshotCreated:
+        """Take a snapshot on request. Raises RpcFailure."""
+        life, number = self._life, self._partition.id
+        if life is None or not life.duty.leadership.is_leader:
+            raise RpcFailure(RpcCode.NOT_READY, f"partition {number} is not led by this node now")
+        if life.snapshots is None:
+            text = "no snapshot repository is configured: set worker.snapshots.destination"
+            raise RpcFailure(RpcCode.FORBIDDEN, text)
+        try:
+            snapshot = await life.snapshots.create(request.at_least)
+        except SNAPSHOT_FAILURES as error:
+            raise RpcFailure(RpcCode.FAILED, str(error)) from None
+        return SnapshotCreated(
+            str(snapshot.snapshot_id), self._partition.log_id, snapshot.min_applied_lsn
+        )
+
+    async def run(self) -> None:
+        """Run until cancelled, or until the processor has asked the node to stop."""
+        loop, counts = asyncio.get_running_loop(), self._context.services.meters.counts
+        while True:
+            counts[metrics.PROCESSOR_STARTS, self._partition.id] += 1
+            try:
+                await self._live()
+            except Exception as failure:
+                if loop.is_closed():
+                    raise  # Not a failure: an abandoned coroutine is unwound without its loop.
+                counts[metrics.PROCESSOR_STOPS, "failed"] += 1
+                cause = _first_cause(failure)
+                if isinstance(cause, NewerFormat):
+                    self._context.tasks.request_shutdown(str(cause), cause)
+                    return
+                await asyncio.sleep(self._pause_after(cause))
+
+    async def _live(self) -> None:
+        store = await self._open()
+        try:
+            self._life = ProcessorLife(self._partition, store, self._context, self._asked_to_lead)
+            await self._life.run()
+        finally:
+            life, self._life = self._life, None
+            if life is not None and life.replay.status is ReplayStatus.ACTIVE:
+                self._failures = 0
+            await self._close(store)
+
+    async def _open(self) -> PartitionStore:
+        """Open one store of the node at a time, with a pause after it. Opening a store blocks the
+        whole process for tens of milliseconds: a node that opens many in a row would look dead to
+        others.
+        """
+        await self._bootstrap.run()
+        async with self._context.opening:
+            await asyncio.sleep(OPENING_GAP_S)
+            store = await PartitionStore.open(self._context.disk, self._partition.id)
+        self._bootstrap.opened(store)
+        return store
+
+    async def _close(self, store: PartitionStore) -> None:
+        try:
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await store.flush()
+        except (StoreError, TimeoutError) as error:
+            logger.warning(
+                "partition store closed without a flush",
+                partition=self._partition.id,
+                durable_lsn=store.durable,
+                reason=str(error) or "it takes too long",
+            )
+        finally:
+            with suppress(StoreError):  # It would replace a cancellation. The log has the records.
+                await store.close()
+
+    def _pause_after(self, cause: BaseException) -> float:
+        if isinstance(cause, TrimGapEncountered):
+            cause = self._bootstrap.explain(cause)
+        parked = isinstance(cause, CannotProceed)
+        first = PARKED_PAUSE_S if parked else RESTART_PAUSE_S
+        is_full = isinstance(cause, StoreFull)
+        longest = FULL_PAUSE_MAX_S if is_full else PAUSE_MAX_S
+        pause = round(Backoff(first, longest).pause_s(self._failures, self._context.rng), 2)
+        self._failures += 1
+        if is_full and self._failures > 1:
+            logger.debug(str(cause), partition=self._partition.id, retry_in_s=pause)
+        elif parked or isinstance(cause, StoreError | TrimGapEncountered):
+            logger.warning(str(cause), partition=self._partition.id, retry_in_s=pause)
+        else:
+            logger.error(
+                "processor failed", partition=self._partition.id, retry_in_s=pause, exc_info=cause
+            )
+        return pause
+
+    # ------------------------------------------------------------ status
+
+    def status(self) -> ProcessorStatus:
+        """The status for the control plane. It has no positions between two lives."""
+        life = self._life
+        state = RunState.FOLLOWER if life is None else life.duty.leadership.state
+        observed = None if life is None else life.duty.leadership.observed
+        is_leader = state is RunState.LEADER
+        return ProcessorStatus(
+            partition=self._partition.id,
+            planned_mode=self._planned_mode,
+            effective_mode=RunMode.LEADER if is_leader else RunMode.FOLLOWER,
+            detailed_mode=DETAILED_MODES[state],
+            replay_status=ReplayStatus.STARTING if life is None else life.replay.status,
+            updated_at_ms=self._context.clock.unix_ms(),
+            observed_epoch=None if observed is None else observed.epoch,
+            observed_leader=None if observed is None else observed.node,
+            applied_lsn=None if life is None else life.store.applied or None,
+            applied_at_ms=None if life is None else life.replay.applied_at_ms,
+            durable_lsn=None if life is None else life.store.durable or None,
+            target_tail_lsn=None if life is None else life.replay.known_tail,
+            archived_lsn=None
+            if life is None or life.snapshots is None
+            else life.snapshots.archived,
+        )
+
+
+def _first_cause(failure: BaseException) -> BaseException:
+    """The first failure in a group; those after it are mostly its consequences."""
+    while isinstance(failure, BaseExceptionGroup):
+        failure = cast("BaseExceptionGroup[BaseException]", failure).exceptions[0]
+    return failure

@@ -1,0 +1,220 @@
+"""Applies the log of a partition to its store: first what the store lacks, then each new record.
+
+    reader ─▶ run of records ─▶ slices ─▶ Transaction ─▶ store ─▶ effects
+                                  └─ `turn_budget` says when other tasks run between them
+
+    find_target    where the log ended when this began: behind it the replica is catching up
+    keep_flushed   makes the store durable, by time and by bytes
+
+The three are tasks of one life of a processor. A slice is bounded in records, bytes and time, so no
+amount of replay keeps the loop from its heartbeats.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+import structlog
+
+from restate_node.bifrost.errors import LogUnavailable, UnknownLog
+from restate_node.bifrost.reader import Delivery
+from restate_node.protocol.log.read_cursor import RecordRun
+from restate_node.protocol.partition.apply import apply, raise_format
+from restate_node.protocol.partition.effects import Effect
+from restate_node.protocol.partition.transaction import Transaction
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.replica.errors import (
+    StoreAheadOfLog,
+    TrimGapEncountered,
+    UnreadableRecord,
+)
+from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S, PartitionStore
+from restate_node.runtime.ports import StoreBusy
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch
+from restate_node.types import metrics
+from restate_node.types.data_format import NewerFormat
+from restate_node.types.log import records
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.processors import ReplayStatus
+from restate_node.types.partitions import Partition
+from restate_node.types.wal import Envelope, Unreadable
+from restate_node.wire import journal_codec
+from restate_node.wire.wal import decode_record, format_of_record
+
+logger = structlog.get_logger(__name__)
+
+READ_BYTES_MAX: Final = 1024 * 1024
+SLICE_S_MAX: Final = 0.003
+WRITE_S: Final = 0.008
+"""How long a slow core takes to write a full buffer."""
+FULL_SLICES_PER_TURN_MAX: Final = 16
+"""Bounds a turn where work takes no time, as under a virtual clock."""
+FLUSH_INTERVAL_S: Final = 15.0
+FLUSH_BYTES: Final = 16 * 1024 * 1024
+GOLDEN_RATIO: Final = 1.618034
+"""The fractional parts of its multiples are spread evenly, for any number of them."""
+FIND_TAIL_PAUSE_S: Final = 0.5
+
+
+class Replay:
+    """Reads the log during one life of a processor."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        context: WorkerContext,
+        on_effects: Callable[[list[Effect]], None],
+        is_leader: Callable[[], bool],
+    ) -> None:
+        """`on_effects` is called after each transaction that had any."""
+        self._partition = partition
+        self._store = store
+        self._context = context
+        self._on_effects = on_effects
+        self._is_leader = is_leader
+        self._began_at = store.applied
+        self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
+        self._flush_early = asyncio.Event()
+        self._full_slices = 0
+        """It counts over several runs, because the reader need not wait between them."""
+        self.target_tail: Watch[Lsn | None] = Watch(None)
+        """The tail of the log soon after the start; None until it was found."""
+        self.applied_at_ms: int | None = None
+
+    @property
+    def status(self) -> ReplayStatus:
+        """The progress of the replay."""
+        target = self.target_tail.value
+        if target is None:
+            return ReplayStatus.STARTING
+        caught_up = self._store.applied + 1 >= target
+        return ReplayStatus.ACTIVE if caught_up else ReplayStatus.CATCHING_UP
+
+    @property
+    def known_tail(self) -> Lsn | None:
+        """The highest known tail; None until the target is found."""
+        target = self.target_tail.value
+        return None if target is None else max(target, self._reader.tail)
+
+    # ------------------------------------------------------------ applying
+
+    async def run(self) -> None:
+        """Apply records until cancelled between transactions. Raises CannotProceed, StoreError."""
+        while True:
+            await self._apply(await self._reader.next(READ_BYTES_MAX))
+
+    async def _apply(self, deliveries: Sequence[Delivery]) -> None:
+        """Only this call refers to the records, so large ones are freed before the next read."""
+        for delivery in deliveries:
+            if not isinstance(delivery, RecordRun):
+                raise TrimGapEncountered(delivery.last)
+            await self._apply_run(delivery)
+
+    async def _apply_run(self, run: RecordRun) -> None:
+        """Cancellation while the store is busy drops a transaction: the log has its records."""
+        expected = self._store.applied + 1
+        assert run.first == expected, f"the log delivered LSN {run.first} instead of {expected}"
+        rest = enumerate(records.iterate(run.batch.body), run.first)
+        left, clock, budget = run.batch.count, self._context.clock, self._context.turn_budget
+        while left > 0:
+            await budget.room_for(SLICE_S_MAX)
+            began_s, transaction = clock.monotonic(), self._store.begin()
+            count, effects = self._apply_slice(rest, transaction)
+            while not self._commit(transaction):
+                await asyncio.sleep(BUSY_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+                began_s = clock.monotonic()
+            self._on_effects(effects)  # even if empty: the leader waits for its fired timers
+            left -= count
+            budget.spend(clock.monotonic() - began_s)
+            if self._store.is_full:
+                await self._write()
+            if self._full_slices >= FULL_SLICES_PER_TURN_MAX:
+                self._full_slices = 0
+                await asyncio.sleep(0)
+
+    async def _write(self) -> None:
+        """Write the store's buffer. That is the longest step, so it needs most of a turn."""
+        clock, budget = self._context.clock, self._context.turn_budget
+        await budget.room_for(WRITE_S)
+        began_s = clock.monotonic()
+        with suppress(StoreBusy):  # the next commit or flush has to wait
+            self._store.write()
+        budget.spend(clock.monotonic() - began_s)
+
+    def _apply_slice(
+        self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction
+    ) -> tuple[int, list[Effect]]:
+        """Apply records up to a limit, at least one. Returns their count and effects."""
+        effects: list[Effect] = []
+        context, partition, leader = self._context, self._partition, int(self._is_leader())
+        clock, options, summaries = (
+            context.clock,
+            context.options,
+            context.services.meters.summaries,
+        )
+        count, size_bytes, now_s = 0, 0, clock.monotonic()
+        due_s = now_s + SLICE_S_MAX
+        for lsn, record in rest:
+            envelope = decode_record(record)
+            if not isinstance(envelope, Envelope):
+                raise self._unreadable(Lsn(lsn), envelope)
+            raise_format(partition.id, format_of_record(record), transaction)
+            effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
+            began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
+            summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
+            count += 1
+            size_bytes += len(record)
+            is_full = count >= options.command_batch_records_max or now_s >= due_s
+            if is_full or size_bytes >= options.command_batch_bytes_max:
+                self._full_slices += 1
+                break
+        return count, effects
+
+    def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:
+        if found.is_newer:
+            return NewerFormat(f"partition {self._partition.id}, LSN {lsn}: {found.reason}")
+        return UnreadableRecord(lsn, found.reason)
+
+    def _commit(self, transaction: Transaction) -> bool:
+        """False if the store is busy."""
+        try:
+            self._store.commit(transaction)
+        except StoreBusy:
+            return False
+        self.applied_at_ms = self._context.clock.unix_ms()
+        if self._store.unflushed_bytes >= FLUSH_BYTES:
+            self._flush_early.set()
+        return True
+
+    # ------------------------------------------------------------ beside
+
+    async def find_target(self) -> None:
+        """Find the tail once, however long it takes; raises StoreAheadOfLog."""
+        while self.target_tail.value is None:
+            try:
+                found = await self._context.log.find_tail(self._partition.log_id)
+            except (UnknownLog, LogUnavailable) as error:
+                logger.debug("tail not found yet", partition=self._partition.id, reason=str(error))
+                await asyncio.sleep(FIND_TAIL_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+                continue
+            if self._began_at >= found.tail.lsn:
+                raise StoreAheadOfLog(self._began_at, found.tail.lsn)
+            self.target_tail.set(found.tail.lsn)
+
+    async def keep_flushed(self) -> None:
+        """Flush the store repeatedly, until cancelled. Raises StoreError.
+
+        The partitions of a node start together. Their first pauses differ, so that their flushes do
+        not hold the loop and the disk at the same moment.
+        """
+        pause_s = FLUSH_INTERVAL_S * (0.5 + self._store.partition * GOLDEN_RATIO % 1)
+        while True:
+            await wait_at_most(pause_s, self._flush_early.wait())
+            pause_s = FLUSH_INTERVAL_S
+            self._flush_early.clear()
+            await self._store.flush()

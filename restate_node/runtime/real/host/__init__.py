@@ -1,0 +1,1 @@
+"""What the machine and its control groups allow this process: cores, memory and open files."""

@@ -1,0 +1,25 @@
+"""How many cores this process may use: the least that its affinity and its control groups allow."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+from restate_node.runtime.real.host.control_groups import GROUPS, OWN_GROUPS, read_groups
+
+
+def usable_cores() -> int:
+    """At least 1. Linux only."""
+    return max(1, round(min([len(os.sched_getaffinity(0)), *control_group_cores()])))
+
+
+def control_group_cores(own_groups: Path = OWN_GROUPS, groups: Path = GROUPS) -> Iterator[float]:
+    """The quotas of the group of this process, and of all groups above it."""
+    read = partial(read_groups, own_groups=own_groups, groups=groups)
+    version_1 = zip(read("cpu", "cpu.cfs_quota_us"), read("cpu", "cpu.cfs_period_us"), strict=True)
+    version_2 = (text.partition(" ")[::2] for text in read("", "cpu.max"))
+    for quota, period in (*version_1, *version_2):
+        if quota.isdecimal() and period.isdecimal():
+            yield int(quota) / int(period)

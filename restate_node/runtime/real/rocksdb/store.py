@@ -1,0 +1,511 @@
+"""`KeyValueStore` on RocksDB, through rocksdict. `family` has its scans.
+
+The binding has traps that lose data without an error; each was reproduced, each is closed here.
+
+    trap                                            answer
+    it holds the interpreter lock while it waits    `write` never waits: no sync, no slowdown;
+                                                    `GroupCommit` syncs the log on a thread, with
+                                                    the one call that releases the lock
+    a bounded iterator points into ReadOptions      `_BoundedIterator` owns all three
+      and bytes that Python may free: it gave
+      1 row of 10,000
+    `items()` ends at a corrupt block, as if        the raw iterator, whose status is asked for
+      there were no more rows
+    `set_iterate_lower_bound` sets the upper one    seek, and compare when going backwards
+    `flush()` flushes one column family             see below
+    handles keep the files locked after `close()`,  `Family` owns them and drops them
+      also those in the frames of a traceback
+    the default mode pickles                        raw mode everywhere
+
+**Families.** With a write-ahead log a family is a column family: the log keeps them in step.
+Without one, column families are flushed one after the other, and a crash in between leaves half of
+a batch behind. So a store without a log keeps its families in one column family, told apart by the
+first byte of the key; what is flushed of it is always a prefix of its history. Both are a pair
+(prefix, column), and the code below does not ask which.
+
+    with a log       "data" ─ ("", column "data")       "metadata" ─ ("", column "metadata")
+    without          "state" ─ (0x00, default column)   "journal" ─ (0x01, default column)
+
+The byte is the position in `StoreOptions.families`: new families go at the end. The list is stored
+beside the data and compared when the store is opened.
+
+**Large batches.** RocksDB needs 2 ms for each MiB of its log, and the interpreter waits. So a batch
+above `UNLOGGED_BYTES` leaves the log out, and the next sync writes it to a sorted file, on the
+thread. Nothing may become durable before it: until then the store is busy.
+
+**A full disk.** RocksDB may have written a part of the batch that it refused, and what it does next
+depends on which of its files was cut. So after a failed write the store takes no other one, until
+`reopen` has closed the database and read what the files hold.
+
+**Opening after a power failure.** The end of the write-ahead log that was never synced may hold
+anything, also zeros or holes, which RocksDB's strict recovery takes for damage. Such a log is
+replayed up to there. `SyncedMark` then tells whether writes that were synced are missing, too.
+
+Driven by the loop, except for the commit, `flush`, `compact` and `close`, which run on threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path, PurePath
+
+import structlog
+from rocksdict import Checkpoint, Rdict
+from rocksdict import WriteBatch as RawBatch
+
+from restate_node.runtime.ports import (
+    StoreBusy,
+    StoreDamaged,
+    StoreError,
+    StoreFull,
+    StoreLocked,
+    StoreOptions,
+    WriteBatch,
+)
+from restate_node.runtime.real.rocksdb.empty_ranges import EmptyRanges
+from restate_node.runtime.real.rocksdb.family import DELETIONS_PER_SWEEP, Family
+from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
+from restate_node.runtime.real.rocksdb.options import (
+    LogReplay,
+    StoreMemory,
+    rocksdb_options,
+    write_options,
+)
+from restate_node.runtime.real.rocksdb.synced_mark import SyncedMark
+
+logger = structlog.get_logger(__name__)
+
+DEFAULT_COLUMN = "default"
+FAMILIES_MAX = 200
+FAMILIES_KEY = b"\xff families"
+"""Above every prefix: no scan of a family meets it."""
+NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
+"""Errors for a full disk, a user's quota, and `ulimit -f`. An operator can raise each limit."""
+UNLOGGED_BYTES = 8 * 1024 * 1024
+MARK_AFTER_S = 1.0
+"""How long after a sync `SyncedMark` learns of it; syncs in between share one mark."""
+
+
+def store_error(error: Exception, doing: str) -> StoreError:
+    """Map an error to the port's by its message: rocksdict raises only plain `Exception`s."""
+    text = str(error)
+    match text:
+        case _ if any(words in text for words in NO_SPACE):
+            return StoreFull(f"{doing}: {text}: free space on the disk")
+        case _ if text.startswith("Result incomplete"):
+            return StoreBusy(f"{doing}: compaction is behind: retry in a few milliseconds")
+        case _ if "lock hold by" in text or "While lock file" in text:
+            return StoreLocked(f"{doing}: {text}: stop the other process first")
+        case _ if text.startswith("Corruption"):
+            return StoreDamaged(f"{doing}: {text}")
+        case _:
+            return StoreError(f"{doing}: {text}")
+
+
+class RocksBatch:
+    """A `WriteBatch` of RocksDB. Only the store that made it can write it."""
+
+    __slots__ = ("_changes", "_families", "raw")
+
+    def __init__(self, families: dict[str, Family]) -> None:
+        self._families = families
+        self._changes: list[tuple[EmptyRanges, bytes, bool]] = []
+        self.raw = RawBatch(raw_mode=True)
+
+    def put(self, family: str, key: bytes, value: bytes) -> None:
+        home = self._families[family]
+        self.raw.put(home.prefix + key, value, home.column)
+        self._changes.append((home.empty, key, True))
+
+    def delete(self, family: str, key: bytes) -> None:
+        home = self._families[family]
+        self.raw.delete(home.prefix + key, home.column)
+        self._changes.append((home.empty, key, False))
+        home.deletions += 1
+        home.last_deleted = key
+
+    def delete_range(self, family: str, start: bytes, end: bytes) -> None:
+        if start < end:  # RocksDB takes a range that ends before it starts for corruption
+            home = self._families[family]
+            self.raw.delete_range(home.prefix + start, home.prefix + end, home.column)
+
+    def large_family(self) -> Family | None:
+        """The family of a large batch whose rows all belong to one family, or None."""
+        if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != self.raw.len():
+            return None
+        ranges = {id(empty) for empty, _, _ in self._changes}
+        homes = [home for home in self._families.values() if id(home.empty) in ranges]
+        return homes[0] if len(homes) == 1 else None
+
+    def written(self) -> None:
+        """The rows are visible now: tell the families' empty ranges."""
+        has_ranges = False
+        for home in self._families.values():
+            home.exhausted = None
+            has_ranges |= bool(home.empty)
+        for empty, key, has_row in self._changes if has_ranges else ():
+            empty.note(key, has_row=has_row)
+        for home in self._families.values():
+            if home.deletions >= DELETIONS_PER_SWEEP:
+                with suppress(Exception):  # the write has succeeded, and readers report damage
+                    home.sweep()
+
+
+class RocksStore:
+    """One open RocksDB database. Use it on one event loop."""
+
+    def __init__(
+        self,
+        path: PurePath,
+        options: StoreOptions,
+        memory: StoreMemory,
+        place_of: Callable[[str], Path] = Path,
+        synced: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Open or create; blocks for a few fsyncs. Raises StoreError, StoreLocked.
+
+        `place_of` says where a path of the port is; `synced` is called, on a thread, after each
+        sync of the log.
+        """
+        assert 0 < len(options.families) <= FAMILIES_MAX, options.families
+        assert len(set(options.families)) == len(options.families), options.families
+        self._path = path
+        self._options = options
+        self._memory = memory
+        self._place_of = place_of
+        self._synced = synced
+        self._write_options = write_options(logged=options.write_ahead_log)
+        self._without_log = write_options(logged=False)
+        self._unlogged: Family | None = None
+        """The family with a large batch that is only in memory."""
+        self._database: Rdict | None = None
+        self._families: dict[str, Family] = {}
+        self._threads: set[asyncio.Future[None]] = set()
+        self._closing: asyncio.Future[None] | None = None
+        self._mark: SyncedMark | None = None
+        self._marking: asyncio.TimerHandle | None = None
+        self._group_commit = self._begin()
+
+    def _begin(self) -> GroupCommit:
+        name = self._path.name
+        try:
+            self._open(self._options, self._memory)
+        except StoreError:
+            self._close_database()
+            raise
+        except Exception as error:
+            self._close_database()
+            raise store_error(error, f"open store {name}") from error
+        commit = self._sync_log if self._options.write_ahead_log else self._flush_families
+        return GroupCommit(commit, f"sync {name}")
+
+    # ------------------------------------------------------------ on the loop
+
+    def get(self, family: str, key: bytes) -> bytes | None:
+        """The value, or None. Raises StoreError."""
+        try:
+            home = self._families[family]
+            return home.rows.get(home.prefix + key)
+        except Exception as error:
+            raise self._error(error, "read") from error
+
+    def scan(
+        self,
+        family: str,
+        start: bytes,
+        end: bytes,
+        *,
+        rows_max: int,
+        bytes_max: int = 4 * 1024 * 1024,
+        reverse: bool = False,
+        keys_only: bool = False,
+    ) -> list[tuple[bytes, bytes]]:
+        """Rows of `[start, end)`, up to either limit, at least one. Raises StoreError."""
+        assert rows_max > 0, rows_max
+        try:
+            return self._families[family].scan(start, end, rows_max, bytes_max, reverse, keys_only)
+        except Exception as error:
+            raise self._error(error, "scan") from error
+
+    def batch(self) -> RocksBatch:
+        """An empty batch for this store."""
+        return RocksBatch(self._families)
+
+    def write(self, batch: WriteBatch) -> None:
+        """Make a batch visible; never waits. Raises StoreError, StoreBusy, StoreFull."""
+        assert isinstance(batch, RocksBatch), "a batch of another store"
+        if (failure := self._group_commit.failure) is not None:
+            raise type(failure)(*failure.args) from failure
+        if self._unlogged is not None:
+            raise StoreBusy("a large batch is on its way to the disk: retry in a few milliseconds")
+        unlogged = batch.large_family() if self._options.write_ahead_log else None
+        chosen = self._write_options if unlogged is None else self._without_log
+        try:
+            self._opened().write(batch.raw, chosen)
+        except Exception as error:
+            mapped = self._error(error, "write")
+            if not isinstance(mapped, StoreBusy):
+                # RocksDB may have written half of a log record: nothing behind it can be trusted.
+                self._group_commit.fail(mapped)
+            raise mapped from error
+        batch.written()
+        if unlogged is not None:
+            self._unlogged = unlogged
+            self._group_commit.join_round().add_done_callback(_forget)
+
+    def sync(self) -> Awaitable[None]:
+        """Await that every earlier write is durable; costs a future. Without a log: flush."""
+        if self._marking is None and self._mark is not None:
+            self._marking = asyncio.get_running_loop().call_later(MARK_AFTER_S, self._mark_synced)
+        return self._group_commit.join_round()
+
+    def _mark_synced(self) -> None:
+        """Write and sync the next mark after all synced writes, then record it in the file."""
+        assert self._mark is not None
+        self._marking = None
+        if self._group_commit.failure is not None:
+            return
+        try:
+            number = self._mark.write_row()
+        except Exception:  # busy or failed: callers see it at their next write
+            return
+        self._group_commit.join_round().add_done_callback(lambda done: self._promise(number, done))
+
+    def _promise(self, number: int, synced: asyncio.Future[None]) -> None:
+        mark = self._mark
+        if synced.cancelled() or synced.exception() is not None or self._closing is not None:
+            return
+        assert mark is not None
+        self._start_thread(lambda: mark.promise(number))
+
+    @property
+    def lost_writes(self) -> bool:
+        """Writes that were synced before this opening are missing."""
+        return self._mark is not None and self._mark.lost_writes
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the store is open, and `close` has not been called."""
+        return self._closing is None and self._database is not None
+
+    @property
+    def column_families(self) -> int:
+        """The number of RocksDB's column families. Families of the port may share one."""
+        return len(self._columns())
+
+    def property_of_database(self, name: str) -> str:
+        """A property of RocksDB. Raises StoreError."""
+        return self._opened().property_value(f"rocksdb.{name}") or ""
+
+    def property_by_column(self, name: str) -> dict[str, str]:
+        """A property of RocksDB, for each column family."""
+        columns = self._options.families if self._options.write_ahead_log else (DEFAULT_COLUMN,)
+        values = (home.rows.property_value(f"rocksdb.{name}") or "" for home in self._columns())
+        return dict(zip(columns, values, strict=False))
+
+    # ------------------------------------------------------------ on threads
+
+    async def flush(self) -> None:
+        """Write the memtables of all families to sorted files. Cancellation leaves it running."""
+        await self._in_thread(self._flush_families)
+
+    async def compact(self) -> None:
+        """Merge all files of all families. Cancellation leaves it running."""
+        await self._in_thread(self._compact_families)
+
+    async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
+        """Merge the files that overlap the range. Cancellation leaves it running."""
+        home = self._families[family]
+
+        def work() -> None:
+            try:
+                home.rows.compact_range(home.prefix + start, home.prefix + end)
+            except Exception as error:
+                raise self._error(error, "compact") from error
+
+        await self._in_thread(work)
+
+    async def checkpoint(self, path: str) -> None:
+        """Copy the store, by links, into a directory that does not exist. Cancellation leaves it
+        running.
+
+        The memory is flushed first: making the checkpoint holds the interpreter, flushing does not.
+        """
+        directory = self._place_of(path)
+        await self._in_thread(self._flush_families)
+        await self._in_thread(lambda: self._make_checkpoint(directory))
+
+    async def close(self) -> None:
+        """Sync the log, if any; release files and lock. Idempotent; continues if cancelled."""
+        if self._closing is None:
+            self._closing = asyncio.ensure_future(self._close())
+        await asyncio.shield(self._closing)
+
+    async def reopen(self) -> None:
+        """Close, and open what the files hold; blocks. Raises StoreError, and is closed then."""
+        await self.close()
+        self._group_commit = self._begin()
+        self._closing = self._marking = self._unlogged = None
+
+    async def _close(self) -> None:
+        if self._threads:
+            await asyncio.wait(self._threads)
+        try:
+            if self._database is not None and self._group_commit.failure is None:
+                await self._sync_last()
+            await asyncio.to_thread(self._group_commit.stop)
+        finally:
+            await asyncio.to_thread(self._close_database)
+
+    async def _sync_last(self) -> None:
+        mark, number = self._mark, 0
+        if mark is not None and self._marking is not None:
+            self._marking.cancel()
+            with suppress(Exception):  # as in `_mark_synced`
+                number = mark.write_row()
+        await self._group_commit.join_round()
+        if mark is not None:
+            await asyncio.to_thread(mark.promise, number)
+
+    async def _in_thread(self, work: Callable[[], None]) -> None:
+        if self._closing is not None:
+            raise StoreError(f"{self._path.name}: the store is closed: reopen it")
+        # Shielded: `close` must know of threads that outlive their caller.
+        await asyncio.shield(self._start_thread(work))
+
+    def _start_thread(self, work: Callable[[], None]) -> asyncio.Future[None]:
+        running = asyncio.ensure_future(asyncio.to_thread(work))
+        self._threads.add(running)
+        running.add_done_callback(self._threads.discard)
+        running.add_done_callback(_forget)
+        return running
+
+    def _sync_log(self) -> None:
+        unlogged = self._unlogged
+        try:
+            self._opened().flush_wal(True)
+            if unlogged is not None:
+                unlogged.rows.flush(True)
+                self._unlogged = None
+        except Exception as error:
+            raise self._error(error, "sync") from error
+        self._synced()
+
+    def _flush_families(self) -> None:
+        try:
+            for home in self._columns():
+                home.rows.flush(True)
+            if self._mark is not None:  # its row would keep the log files
+                self._opened().flush(True)
+        except Exception as error:
+            raise self._error(error, "flush") from error
+
+    def _compact_families(self) -> None:
+        try:
+            for home in self._columns():
+                home.rows.compact_range(None, None)
+        except Exception as error:
+            raise self._error(error, "compact") from error
+
+    def _make_checkpoint(self, directory: Path) -> None:
+        try:
+            directory.parent.mkdir(parents=True, exist_ok=True)
+            Checkpoint(self._opened()).create_checkpoint(str(directory))
+        except Exception as error:
+            raise self._error(error, "checkpoint") from error
+
+    def _close_database(self) -> None:
+        database = self._database
+        self._drop_handles()
+        if database is None:
+            return
+        try:
+            database.close()
+        except Exception as error:
+            # It is closed all the same. What callers wait for was synced before, or never will be.
+            logger.debug("store closed with an error", store=self._path.name, reason=str(error))
+
+    # ------------------------------------------------------------ opening
+
+    def _open(self, options: StoreOptions, memory: StoreMemory) -> None:
+        if options.write_ahead_log:
+            self._database = self._open_with_log(options, memory)
+            self._families = {name: self._family(b"", name) for name in options.families}
+            self._mark = SyncedMark(Path(self._path), self._database, self._write_options)
+        else:
+            self._database = Rdict(str(self._path), options=rocksdb_options(options, memory))
+            self._families = {
+                name: self._family(bytes((position,)), DEFAULT_COLUMN)
+                for position, name in enumerate(options.families)
+            }
+            self._check_families(options)
+
+    def _open_with_log(self, options: StoreOptions, memory: StoreMemory) -> Rdict:
+        def opened(recovery: LogReplay) -> Rdict:
+            tuned = rocksdb_options(options, memory, recovery)
+            columns = dict.fromkeys(options.families, tuned)
+            return Rdict(str(self._path), options=tuned, column_families=columns)
+
+        try:
+            return opened(LogReplay.WHOLE)
+        except Exception as error:
+            if not str(error).startswith("Corruption"):
+                raise
+            database = opened(LogReplay.UP_TO_DAMAGE)
+            logger.warning(
+                "damaged end of a write-ahead log dropped, as after a power failure",
+                store=self._path.name,
+                reason=str(error),
+            )
+            return database
+
+    def _family(self, prefix: bytes, column: str) -> Family:
+        database = self._opened()
+        return Family(
+            prefix, database.get_column_family_handle(column), database.get_column_family(column)
+        )
+
+    def _check_families(self, options: StoreOptions) -> None:
+        database = self._opened()
+        known = database.get(FAMILIES_KEY) or b""
+        names = tuple(known.decode().split("\n")) if known else ()
+        if names != options.families[: len(names)]:
+            raise StoreError(
+                f"store {self._path.name} holds families {names}, not {options.families}:"
+                " append new families at the end"
+            )
+        if names != options.families:
+            database.put(FAMILIES_KEY, "\n".join(options.families).encode(), self._write_options)
+
+    # ------------------------------------------------------------ small parts
+
+    def _opened(self) -> Rdict:
+        if self._database is None:
+            raise StoreError("the store is closed: reopen it")
+        return self._database
+
+    def _columns(self) -> list[Family]:
+        """A family for each column, whatever the number of families in it."""
+        homes = list(self._families.values())
+        return homes[:1] if homes and homes[0].prefix else homes
+
+    def _drop_handles(self) -> None:
+        for home in self._families.values():
+            home.close()
+        self._families.clear()
+        self._database = None
+
+    def _error(self, error: Exception, doing: str) -> StoreError:
+        if isinstance(error, StoreError):
+            return error
+        if self._database is None:
+            return StoreError(f"{doing} store {self._path.name}: it is closed")
+        return store_error(error, f"{doing} store {self._path.name}")
+
+
+def _forget(synced: asyncio.Future[None]) -> None:
+    """Ignore the result of a sync or a thread. The store reports a failure to its next caller."""
+    if not synced.cancelled():
+        synced.exception()

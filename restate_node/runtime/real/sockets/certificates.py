@@ -1,0 +1,124 @@
+"""The node's own certificate and the authorities that it trusts, from files that may change.
+
+    cert-file, key-file, ca-files ─┬─▶ for_clients   on ports for all clients
+      read again by `refresh`      ├─▶ for_nodes     on the fabric port: may ask for a certificate
+                                   └─▶ calling       for connections to other nodes
+
+Connections that are open keep what they began with; new ones get the newest contexts. Files that
+cannot be used, such as a certificate whose key has not been replaced yet, change nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from restate_node.types.options.tls import TlsOptions
+
+logger = structlog.get_logger(__name__)
+
+ALPN: Final = ["h2", "http/1.1"]
+
+
+class CertificateError(Exception):
+    """The files cannot be used. The message is one line that names them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contexts:
+    """The TLS contexts for one version of the files."""
+
+    for_clients: ssl.SSLContext
+    for_nodes: ssl.SSLContext
+    calling: ssl.SSLContext
+
+
+class Certificates:
+    """Holds the newest usable contexts."""
+
+    def __init__(self, options: TlsOptions) -> None:
+        """Raises CertificateError."""
+        self._options = options
+        self._read = self._contents()
+        self.newest = self._load()
+
+    async def refresh(self) -> None:
+        """Check the files for changes regularly, until cancelled."""
+        while True:
+            await asyncio.sleep(self._options.refresh_interval_ms / 1000)
+            self.refresh_once()
+
+    def refresh_once(self) -> None:
+        """Load the files again if they have changed."""
+        try:
+            found = self._contents()
+            if found == self._read:
+                return
+            self.newest = self._load()
+        except CertificateError as error:
+            logger.warning(
+                "certificate reload failed; the old certificates stay in use", error=str(error)
+            )
+            return
+        self._read = found
+        logger.info("certificates reloaded", file=self._options.cert_file)
+
+    def _contents(self) -> tuple[bytes, ...]:
+        options = self._options
+        found: list[bytes] = []
+        for name in (options.cert_file, options.key_file, *options.ca_files):
+            try:
+                found.append(Path(name or "").read_bytes())
+            except OSError as error:
+                raise CertificateError(f"[tls]: cannot read {name}: {error.strerror}") from None
+        return tuple(found)
+
+    def _load(self) -> Contexts:
+        options = self._options
+        calling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        calling.check_hostname = not options.allowed_subject_names
+        if options.ca_files:
+            self._trust(calling)
+        else:
+            calling.load_default_certs()
+        for_clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        for_nodes = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        if options.require_client_auth:
+            for_nodes.verify_mode = ssl.CERT_REQUIRED
+            self._trust(for_nodes)
+        for context in (for_clients, for_nodes, calling):
+            context.minimum_version = ssl.TLSVersion.TLSv1_2
+            self._identify(context)
+        for_clients.set_alpn_protocols(ALPN)
+        for_nodes.set_alpn_protocols(ALPN)
+        return Contexts(for_clients, for_nodes, calling)
+
+    def _trust(self, context: ssl.SSLContext) -> None:
+        for name in self._options.ca_files:
+            try:
+                context.load_verify_locations(name)
+            except OSError as error:
+                reason = f"{name} holds no certificates in PEM format ({_reason(error)})"
+                raise CertificateError(f"tls.ca-files: {reason}") from None
+
+    def _identify(self, context: ssl.SSLContext) -> None:
+        options = self._options
+        assert options.cert_file is not None, "checked with the configuration"
+        try:
+            # Pass an empty password, or a protected key would prompt on the terminal.
+            context.load_cert_chain(options.cert_file, options.key_file, password="")
+        except OSError as error:
+            raise CertificateError(
+                f"[tls]: {options.cert_file} and {options.key_file} are not a certificate and its "
+                f"key without a password, both in PEM format ({_reason(error)})"
+            ) from None
+
+
+def _reason(error: OSError) -> str:
+    named = error.reason if isinstance(error, ssl.SSLError) else error.strerror
+    return (named or type(error).__name__).lower().replace("_", " ")

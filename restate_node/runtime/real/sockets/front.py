@@ -1,0 +1,205 @@
+"""A TCP port with two kinds of clients, told apart by their first bytes. The fabric port is one:
+nodes, operators and monitoring all come in there. The ports of `http.server` are others.
+
+    accept ─▶ TLS, if the client begins with it
+           ─▶ first four bytes ─┬─ frame magic   ─▶ data plane, the protocol is switched in place
+                                ├─ anything else ─▶ control plane
+                                └─ none in time  ─▶ closed
+
+The decision costs node-to-node traffic nothing: once it is made, the transport calls the data
+plane's protocol directly, and this module is out of the way. The magic must not be the beginning of
+HTTP/1.1, of the HTTP/2 preface or of a TLS record.
+
+Invariants: at most `unidentified_max` connections that have not shown what they are, each for at
+most `identify_timeout_ms`; with one more, the one that has been silent longest is closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TypeAlias, cast
+
+import structlog
+
+from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.listener import Listener, Openings, PassOn, listen
+from restate_node.runtime.real.sockets.tls import TlsPort, certificate_names
+from restate_node.runtime.real.sockets.unix_socket import listen_on_path, remove_socket
+
+logger = structlog.get_logger(__name__)
+
+Acceptor: TypeAlias = Callable[[asyncio.Transport, bytes], asyncio.BaseProtocol]
+"""Takes over an open connection, with the bytes that were already read. The transport then calls
+the returned protocol, beginning with `data_received` for the following bytes. It does not call
+`connection_made`.
+"""
+
+FRAME_MAGIC = b"RSTN"
+
+
+@dataclass(frozen=True, slots=True)
+class FrontOptions:
+    """Limits of the front."""
+
+    unidentified_max: int = 256
+    identify_timeout_ms: int = 3_000
+    backlog_max: int = 512
+    """The connections that the kernel holds until the node accepts them."""
+
+    def validate(self) -> None:
+        for name in ("unidentified_max", "identify_timeout_ms", "backlog_max"):
+            if getattr(self, name) < 1:
+                raise ValueError(f"{name} must be at least 1")
+
+
+class Front:
+    """Listens on one TCP address. Passes connections that begin with the magic to `magical`, and
+    all others to `ordinary`.
+    """
+
+    def __init__(
+        self,
+        address: ListenAddress | None,
+        magical: Acceptor,
+        ordinary: Acceptor,
+        options: FrontOptions | None = None,
+        magic: bytes = FRAME_MAGIC,
+        socket_path: Path | None = None,
+        tls: TlsPort | None = None,
+        pass_on: PassOn | None = None,
+    ) -> None:
+        """`socket_path` is a unix socket for the same clients, without TLS. Without an `address`,
+        connections come only through `take`.
+        """
+        self.options = options or FrontOptions()
+        self.options.validate()
+        self._address = address
+        self._magical = magical
+        self._ordinary = ordinary
+        self.magic = magic
+        self._socket_path = socket_path
+        self._tls = tls
+        self._pass_on = pass_on
+        self._listener: Listener | None = None
+        self._unidentified = ConnectionPlaces[asyncio.Transport](self.options.unidentified_max)
+        self._bound: ListenAddress | None = None
+        self.handed_over_count = 0
+        self.started = asyncio.Event()
+        """Set once the port accepts connections."""
+
+    @property
+    def bound(self) -> ListenAddress:
+        """The bound address, with the port that the system chose. Valid after `started`."""
+        assert self._bound is not None, "wait for `started` first"
+        return self._bound
+
+    @property
+    def unidentified_count(self) -> int:
+        return len(self._unidentified)
+
+    async def run(self) -> None:
+        """Accept connections until cancelled. Raises AddressUnusable. Connections that were passed
+        on stay open.
+        """
+        sockets = await listen(self._address, self.options.backlog_max) if self._address else []
+        if self._socket_path is not None:
+            try:
+                sockets.append(await listen_on_path(self._socket_path, self.options.backlog_max))
+            except AddressUnusable:
+                for listening in sockets:
+                    listening.close()
+                raise
+        openings = Openings(
+            self.options.unidentified_max + self.options.backlog_max,
+            self.options.identify_timeout_ms / 1000,
+        )
+        listener = Listener(sockets, partial(Greeting, self), self._tls, openings, self._pass_on)
+        self._listener, self._bound = listener, listener.bound if sockets else None
+        self.started.set()
+        try:
+            await asyncio.get_running_loop().create_future()
+        finally:
+            listener.close()
+            if self._socket_path is not None:
+                remove_socket(self._socket_path)
+            for transport in list(self._unidentified):
+                transport.abort()
+
+    def take(self, connection: socket.socket, head: bytes) -> None:
+        """Serve a connection that another process has passed on."""
+        assert self._listener is not None, "wait for `started` first"
+        self._listener.take(connection, head)
+
+    def admit(self, transport: asyncio.Transport) -> bool:
+        """Count a new connection. If there are too many, close the one that has been silent the
+        longest. False if the client's certificate has a name that is not allowed.
+        """
+        if self._tls is not None and not self._tls.is_allowed(transport):
+            logger.warning(
+                "connection refused: see tls.allowed-subject-names",
+                names=", ".join(certificate_names(transport)),
+            )
+            return False
+        if (silent := self._unidentified.take(transport)) is not None:
+            silent.abort()
+        return True
+
+    def forget(self, transport: asyncio.Transport) -> None:
+        """The first bytes have arrived, or the connection is closed."""
+        self._unidentified.leave(transport)
+
+    def hand_over(self, transport: asyncio.Transport, head: bytes, *, is_magical: bool) -> None:
+        """Pass the connection to its protocol."""
+        self.forget(transport)
+        self.handed_over_count += 1
+        acceptor = self._magical if is_magical else self._ordinary
+        try:
+            transport.set_protocol(acceptor(transport, head))
+        except Exception as error:
+            logger.error("connection setup failed", error=repr(error))
+            transport.abort()
+
+
+class Greeting(asyncio.Protocol):
+    """A connection whose first bytes have not arrived."""
+
+    def __init__(self, front: Front, head: bytes) -> None:
+        self._front = front
+        self._head = head
+        self._transport: asyncio.Transport | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        if not self._front.admit(self._transport):
+            self._transport.abort()
+            return
+        if self._head:  # Another process has served it as an ordinary one.
+            self._front.hand_over(self._transport, self._head, is_magical=False)
+            return
+        timeout_s = self._front.options.identify_timeout_ms / 1000
+        self._timer = asyncio.get_running_loop().call_later(timeout_s, self._transport.abort)
+
+    def data_received(self, data: bytes) -> None:
+        self._head += data
+        if (
+            len(self._head) < len(self._front.magic)
+            or self._transport is None
+            or self._timer is None
+        ):
+            return
+        self._timer.cancel()
+        is_magical = self._head.startswith(self._front.magic)
+        self._front.hand_over(self._transport, self._head, is_magical=is_magical)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._transport is not None:
+            self._front.forget(self._transport)

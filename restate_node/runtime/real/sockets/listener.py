@@ -1,0 +1,201 @@
+"""A listening TCP port that lets many connections in at once.
+
+uvloop accepts one connection of a port in each turn of the loop. The turns of a loaded node take
+milliseconds, so a thousand clients that come back together would be let in over seconds, though to
+let one in costs 50 µs. Here a turn takes as many as `ACCEPTED_PER_TURN_MAX`.
+
+    readable ─▶ accept, accept, … until none waits or it is enough for this turn ─▶ TLS, if wanted
+    no descriptor or memory left ─▶ nothing is accepted for a second, the rest waits in the backlog
+
+Driven by the loop, as a reader of the listening sockets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import math
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeAlias
+
+import structlog
+
+from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.keep_alive import keep_alive
+from restate_node.runtime.real.sockets.tls import PlaintextRefused, TlsPort
+
+logger = structlog.get_logger(__name__)
+
+ACCEPTED_PER_TURN_MAX: Final = 64
+"""Accepting this many takes some milliseconds, so that open connections are served in between."""
+OUT_OF_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+PAUSE_S: Final = 1.0
+KEEP_ALIVE_INTERVAL_MS: Final = 60_000
+"""A client may wait for hours for the result of its call, and load balancers drop connections that
+are silent for some minutes.
+"""
+KEEP_ALIVE_TIMEOUT_MS: Final = 540_000
+WARNING_INTERVAL_S: Final = 60.0
+UNREAD_BYTES_MAX: Final = 64 * 1024
+
+PassOn: TypeAlias = Callable[[int, bytes], bool]
+"""Offers a connection to another process: its file descriptor, and the plaintext that was already
+read of the next request. If it returns True, the caller closes its own descriptor.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Openings:
+    """The accepted connections that wait for a turn of the loop, or for the first byte of TLS. With
+    one more, the one that has been silent the longest is closed.
+    """
+
+    count_max: int = 4096
+    timeout_s: float = 60.0
+
+
+class Listener:
+    """Creates a protocol for each connection until it is closed."""
+
+    def __init__(
+        self,
+        sockets: list[socket.socket],
+        protocol: Callable[[bytes], asyncio.BaseProtocol],
+        tls: TlsPort | None = None,
+        openings: Openings | None = None,
+        pass_on: PassOn | None = None,
+    ) -> None:
+        """Takes over the listening `sockets`, see `listen`, and begins to accept. `tls` is for
+        those with an IP address. `protocol` gets the bytes that another process has read.
+        """
+        self._sockets = sockets
+        self._protocol = protocol
+        self._tls = tls
+        self._pass_on = pass_on
+        openings = openings or Openings()
+        self._timeout_s = openings.timeout_s
+        self._opening = ConnectionPlaces[asyncio.Task[None]](openings.count_max)
+        self._warned_s = -math.inf
+        self._loop = asyncio.get_running_loop()
+        self._pause: asyncio.TimerHandle | None = None
+        self._resume()
+
+    @property
+    def bound(self) -> ListenAddress:
+        """The first address, with the port that the system chose."""
+        host, port = self._sockets[0].getsockname()[:2]
+        return ListenAddress(host, port)
+
+    def take(self, connection: socket.socket, head: bytes) -> None:
+        """Serve an accepted connection, from which `head` was read in plaintext."""
+        connection.setblocking(False)
+        opening = self._loop.create_task(self._open(connection, head))
+        if (silent := self._opening.take(opening)) is not None:
+            silent.cancel()
+        opening.add_done_callback(self._opening.leave)
+
+    def close(self) -> None:
+        """Stop accepting connections. Accepted ones stay open, except those that have not begun
+        with TLS.
+        """
+        if self._pause is not None:
+            self._pause.cancel()
+        for listening in self._sockets:
+            self._loop.remove_reader(listening)
+            listening.close()
+        for opening in self._opening if self._tls is not None else ():
+            opening.cancel()
+
+    def _resume(self) -> None:
+        for listening in self._sockets:
+            self._loop.add_reader(listening, self._accept_some, listening)
+
+    def _accept_some(self, listening: socket.socket) -> None:
+        for _ in range(ACCEPTED_PER_TURN_MAX):
+            try:
+                connection, _ = listening.accept()
+            except OSError as error:
+                # No connection is waiting (any more), unless the machine is out of resources.
+                if error.errno in OUT_OF_ROOM:
+                    self._wait_a_little(error)
+                return
+            if self._pass_on is not None and self._pass_on(connection.fileno(), b""):
+                connection.close()
+            else:
+                self.take(connection, b"")
+
+    async def _open(self, connection: socket.socket, head: bytes) -> None:
+        try:
+            if head or self._tls is None or connection.family == socket.AF_UNIX:
+                await self._loop.connect_accepted_socket(partial(self._protocol, head), connection)
+            else:
+                await self._secure(connection, self._tls)
+        except asyncio.CancelledError:
+            connection.close()
+            raise
+        except PlaintextRefused:
+            self._refuse_plaintext(connection)
+        except OSError as error:
+            connection.close()
+            logger.debug("connection lost during setup", error=str(error))
+
+    async def _secure(self, connection: socket.socket, tls: TlsPort) -> None:
+        """Use TLS or plaintext, depending on the first byte of the client."""
+        async with asyncio.timeout(self._timeout_s):
+            context = await tls.context_for(connection)
+        limit_s = self._timeout_s if context is not None else None
+        await self._loop.connect_accepted_socket(
+            partial(self._protocol, b""), connection, ssl=context, ssl_handshake_timeout=limit_s
+        )
+
+    def _refuse_plaintext(self, connection: socket.socket) -> None:
+        """Send the reason to the client, and sometimes write it to the log."""
+        assert self._tls is not None
+        with connection, suppress(OSError):  # it may be gone already
+            client = str(connection.getpeername()[0])
+            if self._loop.time() - self._warned_s > WARNING_INTERVAL_S:
+                self._warned_s = self._loop.time()
+                text = "plaintext refused: this port requires TLS"
+                address = ListenAddress(*connection.getsockname()[:2])
+                logger.warning(text, address=str(address), client=client)
+            connection.recv(UNREAD_BYTES_MAX)  # or the answer would be lost with a reset
+            connection.send(self._tls.plaintext_answer)
+
+    def _wait_a_little(self, error: OSError) -> None:
+        """The process has no descriptors or memory left. Wait, because an immediate retry would
+        only use processor time.
+        """
+        logger.warning(
+            "cannot accept connections; raise the limit of open files (ulimit -n)",
+            address=str(self.bound),
+            error=error.strerror,
+        )
+        for listening in self._sockets:
+            self._loop.remove_reader(listening)
+        self._pause = self._loop.call_later(PAUSE_S, self._resume)
+
+
+async def listen(address: ListenAddress, backlog_max: int) -> list[socket.socket]:
+    """A socket for each address of the host. Raises AddressUnusable."""
+    sockets: list[socket.socket] = []
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(
+            address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
+        for family, place in dict.fromkeys((info[0], info[4][:2]) for info in found):
+            sockets.append(socket.create_server(place, family=family, backlog=backlog_max))
+            sockets[-1].setblocking(False)
+            keep_alive(sockets[-1], KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS)
+    except OSError as error:
+        for listening in sockets:
+            listening.close()
+        raise AddressUnusable(
+            f"cannot listen on {address}: {error.strerror or error}; "
+            "stop the process that uses it, or set another bind-address or bind-port"
+        ) from error
+    return sockets

@@ -1,0 +1,1 @@
+"""What goes wrong: `nemesis` plans faults within a `budget`, and `injection` causes them."""

@@ -1,0 +1,187 @@
+"""Injects the faults of a schedule. One task of the world per fault starts it, waits, and ends it.
+
+The owner of each part implements its faults: the loop kills and freezes processes, the network cuts
+connections, the medium fails writes. `World` starts hosts again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, assert_never
+
+from restate_node.node.disk_watch import RESERVED_FILE
+from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
+from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
+from restate_node.sim.faults.nemesis import (
+    BadLink,
+    Blackout,
+    BusyDisk,
+    Crash,
+    Direction,
+    DiskError,
+    DiskOperation,
+    Fault,
+    Isolation,
+    Pause,
+    Resets,
+    Stall,
+)
+from restate_node.sim.faults.processes import ProcessKill
+from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble, Rot, StoreLoss
+from restate_node.sim.faults.strain import SlowProcessor, WrongClock
+from restate_node.sim.history.events import FaultBegan, FaultEnded
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.world import World
+
+DISK_FAULTS: Final = {
+    DiskOperation.SYNC: DiskFaults(sync_error_probability=1.0),
+    DiskOperation.WRITE: DiskFaults(write_error_probability=1.0),
+    DiskOperation.FILE: DiskFaults(file_error_probability=1.0),
+}
+
+
+async def carry_out(schedule: Sequence[Fault], world: World, recorder: Recorder) -> None:
+    """Run the schedule, its times counted from now; returns when the last fault is over."""
+    async with asyncio.TaskGroup() as group:
+        for fault in schedule:
+            group.create_task(_one(fault, world, recorder))
+
+
+async def _one(fault: Fault, world: World, recorder: Recorder) -> None:
+    await asyncio.sleep(fault.at)
+    recorder.add(FaultBegan(recorder.now(), str(fault)))
+    await _strike(fault, world)
+    recorder.add(FaultEnded(recorder.now(), str(fault)))
+
+
+async def _strike(fault: Fault, world: World) -> None:
+    match fault:
+        case Crash():
+            world.crash(fault.host, fault.death)
+            await asyncio.sleep(fault.seconds)
+            world.start(fault.host)
+        case ProcessKill():
+            world.kill_child(fault.host, fault.number)
+        case Blackout():
+            await _black_out(fault, world)
+        case Pause():
+            world.pause(fault.host)
+            await asyncio.sleep(fault.seconds)
+            world.resume(fault.host)
+        case Isolation():
+            await _isolate(fault, world)
+        case BadLink():
+            await _degrade(fault, world.network)
+        case Resets():
+            one, other = fault.hosts
+            world.network.reset(one, other)
+            world.network.reset(other, one)
+        case Stall():
+            world.medium(fault.host).stall(fault.seconds)
+            await asyncio.sleep(fault.seconds)
+        case DiskError():
+            await _break_disk(fault, world)
+        case BusyDisk():
+            medium = world.medium(fault.host)
+            medium.faults = DiskFaults(busy_probability=fault.probability)
+            await asyncio.sleep(fault.seconds)
+            medium.faults = DiskFaults()
+        case WrongClock():
+            world.turn_clock(fault.host, fault.ahead_ms)
+            await asyncio.sleep(fault.seconds)
+            world.turn_clock(fault.host, -fault.ahead_ms)
+        case SlowProcessor():
+            world.slow_down(fault.host, fault.step_seconds)
+            await asyncio.sleep(fault.seconds)
+            world.slow_down(fault.host, 0.0)
+        case ObjectTrouble():
+            await _trouble_objects(fault, world.bucket)
+        case FullDisk():
+            await _fill_disk(fault, world.medium(fault.host))
+        case Rot():
+            world.rot(fault.host)
+        case StoreLoss():
+            world.lose_store(fault.host)
+            await asyncio.sleep(fault.seconds)
+            world.start(fault.host)
+        case _:
+            assert_never(fault)
+
+
+async def _trouble_objects(fault: ObjectTrouble, bucket: SimBucket) -> None:
+    p = fault.probability
+    if fault.kind is ObjectFault.OUTAGE:
+        bucket.outage = True
+    else:
+        bucket.faults = {
+            ObjectFault.REFUSED: ObjectFaults(refused_probability=p),
+            ObjectFault.LOST_ANSWERS: ObjectFaults(answer_lost_probability=p),
+            ObjectFault.CUT: ObjectFaults(cut_probability=p),
+            ObjectFault.SHORT: ObjectFaults(short_probability=p),
+            ObjectFault.SLOW: ObjectFaults(slow_factor=100 * p),
+        }[fault.kind]
+    await asyncio.sleep(fault.seconds)
+    bucket.faults, bucket.outage = ObjectFaults(), False
+
+
+async def _fill_disk(fault: FullDisk, medium: SimMedium) -> None:
+    """Fill the disk for a while. The node must neither end nor log an error, and must continue
+    without an operator."""
+    reserved_bytes = len(medium.files.get(RESERVED_FILE, b""))
+    medium.capacity_bytes = medium.used_bytes - reserved_bytes + fault.free_bytes
+    await asyncio.sleep(fault.seconds)
+    medium.capacity_bytes = None
+
+
+async def _black_out(fault: Blackout, world: World) -> None:
+    for host in fault.hosts:
+        world.crash(host, Death.POWER_LOST)
+    passed = 0.0
+    returns = sorted(zip(fault.down_seconds, fault.hosts, strict=True))
+    for seconds, host in returns:
+        await asyncio.sleep(seconds - passed)
+        passed = seconds
+        world.start(host)
+
+
+async def _isolate(fault: Isolation, world: World) -> None:
+    pairs: list[tuple[str, str]] = []
+    for other in world.hosts:
+        if other == fault.host:
+            continue
+        if fault.direction is not Direction.IN:
+            pairs.append((fault.host, other))
+        if fault.direction is not Direction.OUT:
+            pairs.append((other, fault.host))
+    for source, target in pairs:
+        world.network.cut(source, target, fault.lane, both_ways=False)
+    await asyncio.sleep(fault.seconds)
+    for source, target in pairs:
+        world.network.mend(source, target, fault.lane, both_ways=False)
+
+
+async def _degrade(fault: BadLink, network: SimNetwork) -> None:
+    link = replace(
+        network.links.default,
+        delay_seconds_mean=fault.delay_seconds_mean,
+        loss_probability=fault.loss_probability,
+        reset_probability=fault.reset_probability,
+    )
+    network.shape(*fault.hosts, link)
+    await asyncio.sleep(fault.seconds)
+    network.shape(*fault.hosts, None)
+
+
+async def _break_disk(fault: DiskError, world: World) -> None:
+    medium = world.medium(fault.host)
+    world.excuse(fault.host, True)
+    medium.faults = DISK_FAULTS[fault.operation]
+    await asyncio.sleep(fault.seconds)
+    world.crash(fault.host, Death.KILLED)
+    medium.faults = DiskFaults()
+    world.excuse(fault.host, False)
+    world.start(fault.host)

@@ -1,0 +1,113 @@
+"""Events of a history about the cluster as a whole: orders of operators, and the answers and states
+that they get. See `history`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from restate_node.sim.history.events import Event, Line
+
+
+class OperatorSaid(Event, frozen=True):
+    """A command succeeded or was refused, with the text that the operator reads."""
+
+    text: str
+
+    def line(self) -> Line:
+        return "operator", "operator", self.text
+
+
+class ReplicasOrdered(Event, frozen=True):
+    """An operator orders so many replicas of each partition."""
+
+    copies: int
+
+
+class TrimOrdered(Event, frozen=True):
+    """An operator ordered that a log be trimmed up to the LSN, whatever the mode says."""
+
+    log: int
+    lsn: int
+
+    def line(self) -> Line:
+        return "operator", "trim", f"log {self.log} up to LSN {self.lsn}, by order"
+
+
+class SnapshotTrimOrdered(Event, frozen=True):
+    """An operator ordered a snapshot, and that the log be trimmed as far as it reaches."""
+
+    log: int
+
+
+class StatusSaid(Event, frozen=True):
+    """A node was asked for the status of the cluster: all nodes there, all partitions led, all
+    replicas caught up; or not."""
+
+    healthy: bool
+
+    def line(self) -> Line:
+        return "operator", "status", "all is well" if self.healthy else "something is wrong"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSeen:
+    """A member, by the metadata; `is_there` by the world."""
+
+    id: int
+    name: str
+    storage: str
+    worker: str
+    is_there: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class LogSeen:
+    """The open segment of a log."""
+
+    log: int
+    segment: int
+    copies: int
+    nodeset: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionSeen:
+    """The replicas of a partition, the node that reports to lead it, and the appointed leader.
+    `is_bound`: pinned or frozen."""
+
+    partition: int
+    replicas: tuple[int, ...]
+    leader: int | None
+    epoch: int
+    is_bound: bool = False
+    wanted: tuple[int, ...] = ()
+
+
+class ClusterSeen(Event, frozen=True):
+    """The cluster at one moment; `copies` is what the configuration demands of logs."""
+
+    nodes: tuple[NodeSeen, ...]
+    logs: tuple[LogSeen, ...]
+    partitions: tuple[PartitionSeen, ...]
+    copies: int
+
+    def line(self) -> Line:
+        places = " ".join(f"{p.partition}:{list(p.replicas)}>{p.leader}" for p in self.partitions)
+        return "operator", "survey", f"replicas and leaders {places}"
+
+
+class QuietBegan(Event, frozen=True):
+    """From now on nothing happens from outside: no faults, no operators, no writers."""
+
+
+class QuietEnded(Event, frozen=True):
+    """The end of that."""
+
+
+class StrainBegan(Event, frozen=True):
+    """From here on clocks may be wrong and nodes slow, but all of them live and are connected."""
+
+
+class StrainEnded(Event, frozen=True):
+    """The end of that."""

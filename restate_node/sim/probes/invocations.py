@@ -1,0 +1,109 @@
+"""A probe for the stages, journals and state of objects that replicas write. See `probes`."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final
+
+from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
+from restate_node.protocol.partition.journal_table import ENTRY, decode_entry
+from restate_node.protocol.partition.queue_table import STATE_PATCH
+from restate_node.protocol.partition.tables import KIND_BYTES, Mutation, owner_in
+from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.value_table import whole
+from restate_node.sim.history.invocations import (
+    EntryForgotten,
+    EntryWritten,
+    ObjectWritten,
+    StageReached,
+)
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.probes.cluster import AppliedRecord, Where
+from restate_node.sim.workloads.handlers import outcome_text
+from restate_node.types.execution.invocations import (
+    RAW_ID_BYTES,
+    Failure,
+    RawInvocationId,
+    Success,
+    id_text,
+)
+from restate_node.types.execution.journal import is_command
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.wal import AttemptProgress, Command, PatchState
+
+FORGOTTEN: Final = "FORGOTTEN"
+_DIGEST_BYTES: Final = 6
+
+
+class JournalProbe:
+    """Records an event for each changed row."""
+
+    def __init__(self, recorder: Recorder) -> None:
+        self._recorder = recorder
+        self._stages: dict[tuple[str, str], tuple[str, int]] = {}
+        """By life and invocation: stage and run."""
+
+    def __call__(self, record: AppliedRecord) -> None:
+        writer = _writer(record.where[-1], record.envelope.command)
+        for row in record.written:
+            kind = row.key[:KIND_BYTES]
+            if kind == STATE_PATCH and row.value is None:
+                # The patch leaves its queue, and writes the following rows.
+                writer = f"patch {row.key[-8:].hex()}"
+            elif kind == INVOCATION:
+                self._tell_stage(record.transaction, row, record.where)
+            elif kind == ENTRY:
+                self._tell_entry(row, record.where)
+            elif kind == tables.STATE and writer:
+                owner, _ = owner_in(row.key)
+                scope = "" if owner.scope is None else f" in {owner.scope}"
+                name = f"{owner.service}/{owner.key}{scope}"
+                self._recorder.add(ObjectWritten(*record.where, name, writer))
+
+    def _tell_stage(self, rows: Transaction, row: Mutation, where: Where) -> None:
+        """Record each change of stage once."""
+        invocation = RawInvocationId(row.key[KIND_BYTES:])
+        name, place = id_text(invocation), (where[1], id_text(invocation))
+        if row.value is None:
+            self._stages.pop(place, None)
+            self._recorder.add(StageReached(*where, name, FORGOTTEN, 0))
+            return
+        record = decode_invocation(invocation, row.value)
+        stage = record.stage.name, record.run
+        if self._stages.get(place) == stage:
+            return
+        self._stages[place] = stage
+        outcome = record.outcome if record.stage is Stage.COMPLETED else None
+        text, caller = "", record.caller
+        if isinstance(outcome, Success):
+            outcome = Success(whole(rows, outcome.value))
+        if outcome is not None:
+            text = outcome_text(outcome)
+        waits = "" if caller is None or caller.completion is None else id_text(caller.invocation)
+        is_failure = isinstance(outcome, Failure)
+        self._recorder.add(StageReached(*where, name, *stage, text, is_failure, waits))
+
+    def _tell_entry(self, row: Mutation, where: Where) -> None:
+        if row.value is None:
+            invocation = RawInvocationId(row.key[KIND_BYTES : KIND_BYTES + RAW_ID_BYTES])
+            index = int.from_bytes(row.key[KIND_BYTES + RAW_ID_BYTES :], "big")
+            self._recorder.add(EntryForgotten(*where, id_text(invocation), index))
+        else:
+            invocation, entry = decode_entry(row.key, row.value)
+            told = entry.entry
+            content = told.kind.to_bytes(2, "big") + told.payload
+            digest = blake2b(content, digest_size=_DIGEST_BYTES).hexdigest()
+            text, handler_said = id_text(invocation), is_command(told.kind)
+            self._recorder.add(EntryWritten(*where, text, entry.index, handler_said, digest))
+
+
+def _writer(lsn: Lsn, command: Command) -> str:
+    """The invocation or patch that changes state. Empty if the state is deleted with its owner."""
+    match command:
+        case AttemptProgress():
+            return id_text(command.invocation)
+        case PatchState():
+            return f"patch at {lsn}"
+        case _:
+            return ""

@@ -1,0 +1,130 @@
+"""Invocations, as nodes send them and logs store them.
+
+An invocation is one call of one handler. Its id has 24 bytes (partition key, uuid), and the caller
+chooses it. So a caller that gets no answer can send the same call again without running it twice.
+Users see the text form, `textual_ids.InvocationId`.
+
+    caller ─▶ Invocation ─▶ log of its partition ─▶ runs there ─▶ Outcome ─▶ waiting callers
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from functools import lru_cache
+from typing import Final, NewType, TypeAlias
+
+import msgspec
+
+from restate_node.types.execution.targets import Target
+from restate_node.types.execution.trace_context import InvocationTrace
+from restate_node.types.textual_ids import InvocationId, invocation_text
+
+RawInvocationId = NewType("RawInvocationId", bytes)
+"""Partition key (8 bytes), uuid (16 bytes), both big-endian."""
+
+RAW_ID_BYTES: Final = 24
+_TEXTS_MAX: Final = 4096
+
+
+def raw_id(partition_key: int, uuid: int) -> RawInvocationId:
+    """Combine partition key and uuid."""
+    return RawInvocationId(partition_key.to_bytes(8, "big") + uuid.to_bytes(16, "big"))
+
+
+def partition_key_of_id(invocation: RawInvocationId) -> int:
+    """The partition key of an invocation."""
+    return int.from_bytes(invocation[:8], "big")
+
+
+@lru_cache(maxsize=_TEXTS_MAX)
+def id_text(invocation: RawInvocationId) -> str:
+    """The text form, `inv_1…`. Cached, because both the client and the handler receive it."""
+    return invocation_text(invocation[:8], invocation[8:])
+
+
+def parse_id_text(text: str) -> RawInvocationId:
+    """Parse `inv_1…`. Raises ValueError with the expected format."""
+    parsed = InvocationId.parse(text)
+    return raw_id(parsed.partition_key, parsed.uuid)
+
+
+class Header(msgspec.Struct, frozen=True, array_like=True):
+    """One header of a call."""
+
+    name: str
+    value: str
+
+
+class Success(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """The return value of a handler."""
+
+    value: bytes
+
+
+class Failure(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """A terminal error: the call is not retried. `code` is an HTTP status."""
+
+    code: int
+    message: str
+    metadata: tuple[tuple[str, str], ...] = ()
+
+
+Outcome: TypeAlias = Success | Failure
+
+CANCELLED: Final = Failure(409, "canceled")
+KILLED: Final = Failure(409, "killed")
+WORKFLOW_ALREADY_INVOKED: Final = Failure(409, "the workflow method was already invoked")
+NOT_FOUND: Final = Failure(404, "not found")
+NOT_READY: Final = Failure(470, "not ready")
+
+
+class Origin(IntEnum):
+    """The source of a call. Records contain these numbers."""
+
+    INGRESS = 0
+    SERVICE = 1
+    RESTART_AS_NEW = 2
+
+
+class Caller(msgspec.Struct, frozen=True, array_like=True):
+    """The invocation that made a call, and how it receives the outcome.
+
+    `completion` is the completion id of its Call command, or None for a one-way call. `life` is the
+    caller's random seed, as in `wal.Respond`.
+    """
+
+    invocation: RawInvocationId
+    target: Target
+    completion: int | None = None
+    life: int | None = None
+
+
+class Retention(msgspec.Struct, frozen=True, array_like=True):
+    """How long the data of an invocation is kept after its end."""
+
+    outcome_ms: int = 0
+    journal_ms: int = 0
+
+
+class Invocation(msgspec.Struct, frozen=True, array_like=True):
+    """A complete call, with all that its partition needs to run it."""
+
+    id: RawInvocationId
+    target: Target
+    argument: bytes
+    headers: tuple[Header, ...] = ()
+    origin: Origin = Origin.INGRESS
+    caller: Caller | None = None
+    idempotency_key: str | None = None
+    start_at_ms: int | None = None
+    """Earliest start time, by the leader's clock."""
+    retention: Retention = Retention()
+    created_at_ms: int = 0
+    random_seed: int = 0
+    restarted_from: RawInvocationId | None = None
+    pieces: int = 0
+    """If not 0, `argument` refers to this many pieces that a client has sent. Since format 2."""
+    limit_key: str | None = None
+    """Only with a scope in the target (`types.execution.scopes`). Since format 2."""
+    trace: InvocationTrace | None = None
+    """Since format 2. Release 0.1.0 ignores it."""

@@ -1,0 +1,185 @@
+"""Schedules, as logs and partitions store them. A schedule calls a handler at certain *moments*.
+
+    Schedule ─ Timing ─▶ moments ─ catch-up, overlap ─▶ runs: ordinary invocations
+
+One partition keeps all schedules: the one that owns `SCHEDULES_KEY`. All types here belong to
+format 2. `types.execution.schedule_documents` has what users write and read.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from enum import IntEnum
+from typing import Any, Final, Literal, TypeAlias
+
+import msgspec
+
+from restate_node.types.execution.invocations import RawInvocationId, Retention
+from restate_node.types.execution.targets import Target
+from restate_node.types.ids import PartitionId
+
+SCHEDULES_KEY: Final = 0
+TICKET_BITS: Final = 64
+UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+Overlap: TypeAlias = Literal["skip", "queue", "allow", "cancel"]
+"""What happens at a moment if the previous run has not ended."""
+CatchUp: TypeAlias = Literal["none", "last", "all"]
+"""Which of the missed moments get a run."""
+
+
+def utc_of(unix_ms: int) -> datetime:
+    """Convert to a time in UTC. Exact, because no float is involved."""
+    return UNIX_EPOCH + timedelta(milliseconds=unix_ms)
+
+
+def unix_ms_of(time: datetime) -> int:
+    """Convert to Unix milliseconds. The time MUST have a zone."""
+    return (time - UNIX_EPOCH) // timedelta(milliseconds=1)
+
+
+class _Stored(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Rejects unknown fields: replicas that ignored one would differ."""
+
+
+class Timing(_Stored, frozen=True):
+    """When a schedule runs."""
+
+    rule: str | int
+    """A cron expression, or an interval in milliseconds."""
+    time_zone: str = "UTC"
+    start_ms: int | None = None
+    end_ms: int | None = None
+    jitter_ms: int = 0
+    catch_up: CatchUp = "last"
+
+
+class Schedule(_Stored, frozen=True):
+    """What a user has defined."""
+
+    name: str
+    timing: Timing
+    target: Target
+    argument: bytes = b""
+    overlap: Overlap = "skip"
+    limit_key: str | None = None
+
+
+class Moment(_Stored, frozen=True):
+    """A time that a schedule names. With jitter, its run is due later."""
+
+    at_ms: int
+    due_ms: int
+
+
+class Run(_Stored, frozen=True):
+    """The run of a moment. If an operator asked for it, it has the ticket of that request."""
+
+    at_ms: int
+    ticket: int | None = None
+
+
+class ScheduleRecord(_Stored, frozen=True):
+    """A schedule and its progress."""
+
+    schedule: Schedule
+    retention: Retention
+    next: Moment | None
+    """Only moves forward. None after the last moment."""
+    timer_number: int = 0
+    """Changes when the timer is removed: the leader proposes each key of a timer only once."""
+    is_paused: bool = False
+    problem: str | None = None
+    """Why the leader has paused it."""
+    last: Run | None = None
+    running: RawInvocationId | None = None
+    """The invocation of the last run, until it ends."""
+    queue: tuple[Run, ...] = ()
+    requested: tuple[Run, ...] = ()
+    """The latest runs that operators asked for. A repeated request finds its run here."""
+    started_count: int = 0
+    skipped_count: int = 0
+
+    def with_(self, **changes: Any) -> ScheduleRecord:
+        """A copy with these fields changed."""
+        return msgspec.structs.replace(self, **changes)
+
+
+# ---------------------------------------------------------------- changes
+
+
+class Create(_Stored, frozen=True, tag=0):
+    """Add the schedule, unless its name is taken."""
+
+    schedule: Schedule
+    retention: Retention
+    first: Moment
+
+
+class Pause(_Stored, frozen=True, tag=1):
+    """Start no more runs."""
+
+
+class Resume(_Stored, frozen=True, tag=2):
+    """Continue at `next`, which was computed for this timing."""
+
+    timing: Timing
+    next: Moment | None
+
+
+class Delete(_Stored, frozen=True, tag=3):
+    """Remove the schedule. Its invocations continue."""
+
+
+class RunNow(_Stored, frozen=True, tag=4):
+    """Add one run."""
+
+
+Change: TypeAlias = Create | Pause | Resume | Delete | RunNow
+
+
+class ChangeStatus(IntEnum):
+    """The result of a change."""
+
+    DONE = 0
+    ALREADY = 1
+    NOT_FOUND = 2
+    DIFFERS = 3
+    """Another schedule has this name."""
+    BUSY = 4
+    """The previous run has not ended, and the new one cannot wait."""
+
+
+# ---------------------------------------------------------------- messages to the leader
+
+
+class SubmitScheduleChange(msgspec.Struct, frozen=True, array_like=True):
+    """Safe to repeat with the same ticket, which is a random number."""
+
+    partition: PartitionId
+    ticket: int
+    name: str
+    change: Change
+
+
+class ScheduleChanged(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to SubmitScheduleChange, and the effect of its record."""
+
+    ticket: int
+    status: ChangeStatus
+    record: ScheduleRecord | None
+
+
+class ReadSchedules(msgspec.Struct, frozen=True, array_like=True):
+    """Schedules in the order of their names, from `first` on."""
+
+    partition: PartitionId
+    first: str
+    rows_max: int
+
+
+class ScheduleRecords(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to ReadSchedules. `following` is the first name that is not in it."""
+
+    records: list[ScheduleRecord]
+    following: str | None

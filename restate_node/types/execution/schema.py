@@ -1,0 +1,402 @@
+"""The registered deployments, their services and handlers, and the options of a call.
+
+    Schema ─┬ Deployment dp_1… ─┬ Service Greeter, revision 1 ─┬ Handler greet
+            │                   └ Service Counter, revision 1  └ Handler …
+            └ Deployment dp_1… ── Service Greeter, revision 2 …      the latest: new calls go here
+
+A deployment is one version of a user's code at one address. Each registration gives its services a
+new revision. A call that has started stays on its deployment. New calls use the latest revision.
+
+Users can set options (retentions, timeouts, retries) for a handler or a service. Otherwise the
+node's configuration applies. `Schema.handler` combines all three.
+
+Invariants: values never change. Service names are unique in a deployment, and handler names in a
+service. The latest revision of a service is the highest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import Any, Final, TypeAlias
+
+from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.targets import ServiceType, TargetKind
+from restate_node.types.ids import Version
+from restate_node.types.options.choices import OnAttemptsExhausted
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.retry import InvocationRetryOptions
+
+WORKFLOW_RUN_HANDLER: Final = "run"
+_DAY_MS: Final = 24 * 60 * 60 * 1000
+
+
+class ProtocolMode(Enum):
+    """How a deployment communicates during an invocation. The value is the name in JSON."""
+
+    BIDIRECTIONAL = "BidiStream"
+    REQUEST_RESPONSE = "RequestResponse"
+
+
+class HttpVersion(Enum):
+    """The HTTP version for requests to a deployment. The value is the name in JSON."""
+
+    HTTP_11 = "HTTP/1.1"
+    HTTP_2 = "HTTP/2.0"
+
+
+class Compression(Enum):
+    """The compression that a function on AWS Lambda supports, where payloads are limited. The value
+    is the name in JSON.
+    """
+
+    ZSTD = "Zstd"
+
+
+@dataclass(frozen=True, slots=True)
+class ContentPattern:
+    """A pattern such as `application/json`, `text/*` or `*/*`."""
+
+    kind: str = "*"
+    subtype: str = "*"
+
+    def __str__(self) -> str:
+        return f"{self.kind}/{self.subtype}"
+
+    @property
+    def is_any(self) -> bool:
+        return self.kind == self.subtype == "*"
+
+    def matches(self, content_type: str) -> bool:
+        """Whether a content type matches. Case-sensitive. Ignores parameters such as charset."""
+        kind, _, subtype = content_type.partition(";")[0].strip().partition("/")
+        return self.kind in ("*", kind) and self.subtype in ("*", subtype)
+
+
+@dataclass(frozen=True, slots=True)
+class NoBody:
+    """Accepts a request without body and content type."""
+
+
+@dataclass(frozen=True, slots=True)
+class Body:
+    """Accepts a request with a matching content type. `json_schema` is None if the SDK did not send
+    one.
+    """
+
+    content: ContentPattern
+    json_schema: Any = None
+
+
+InputRule = NoBody | Body
+
+
+@dataclass(frozen=True, slots=True)
+class InputRules:
+    """A request must match one of the rules."""
+
+    rules: tuple[InputRule, ...] = (NoBody(), Body(ContentPattern()))
+
+
+@dataclass(frozen=True, slots=True)
+class OutputRules:
+    """The format of the response. `content_type` is None if the handler returns nothing."""
+
+    content_type: str | None = "application/json"
+    even_if_empty: bool = False
+    """Send the content type even if the body is empty."""
+    json_schema: Any = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetryOverrides:
+    """Parts of a retry policy. For None, the next level applies."""
+
+    initial_interval_ms: int | None = None
+    exponentiation_factor: float | None = None
+    attempts_max: int | None = None
+    interval_max_ms: int | None = None
+    on_attempts_max: OnAttemptsExhausted | None = None
+
+    def apply(self, policy: InvocationRetryOptions) -> InvocationRetryOptions:
+        """The policy with these values instead of its own."""
+        given = {
+            name: value
+            for name in self.__dataclass_fields__
+            if (value := getattr(self, name)) is not None
+        }
+        return replace(policy, **given) if given else policy
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Overrides:
+    """Options that users can set for a handler or a service. For None, the next level applies."""
+
+    idempotency_retention_ms: int | None = None
+    workflow_completion_retention_ms: int | None = None
+    journal_retention_ms: int | None = None
+    inactivity_timeout_ms: int | None = None
+    abort_timeout_ms: int | None = None
+    enable_lazy_state: bool | None = None
+    """If True, the SDK requests the state that it needs, instead of receiving all of it with the
+    call.
+    """
+    eager_state_keys: tuple[str, ...] = ()
+    """State that is sent with the call nevertheless."""
+    retry: RetryOverrides = RetryOverrides()
+
+    @property
+    def tells_preload(self) -> bool:
+        """Whether it determines which state is sent with a call."""
+        return self.enable_lazy_state is not None or bool(self.eager_state_keys)
+
+    @property
+    def preload(self) -> tuple[str, ...] | None:
+        """The keys of the state that is sent with a call. None means all."""
+        if self.enable_lazy_state or (self.enable_lazy_state is None and self.eager_state_keys):
+            return self.eager_state_keys
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Handler:
+    """One handler, as described by its deployment."""
+
+    name: str
+    kind: TargetKind
+    public: bool | None = None
+    """If None, the service's value applies."""
+    input: InputRules = InputRules()
+    output: OutputRules = OutputRules()
+    documentation: str | None = None
+    metadata: Mapping[str, str] = field(default_factory=dict[str, str])
+    overrides: Overrides = Overrides()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Service:
+    """One revision of a service. Operators may have changed its options after registration."""
+
+    name: str
+    type: ServiceType
+    revision: int = 1
+    public: bool = True
+    handlers: Mapping[str, Handler]
+    documentation: str | None = None
+    metadata: Mapping[str, str] = field(default_factory=dict[str, str])
+    overrides: Overrides = Overrides()
+
+    @property
+    def weight(self) -> int:
+        """The work to decode, encode or show it, in the units of `types.steps`."""
+        return 1 + len(self.handlers)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Deployment:
+    """One version of a user's code, and how to reach it."""
+
+    id: str
+    """`dp_1…`."""
+    uri: str
+    """`http(s)://…`, or the ARN of a function on AWS Lambda."""
+    mode: ProtocolMode
+    http_version: HttpVersion
+    """Lambda functions count as HTTP/1.1, because request and response follow each other."""
+    assume_role_arn: str | None = None
+    """The AWS role for calls of a function. None means the permissions of the node."""
+    compression: Compression | None = None
+    """The compression of large requests to a function."""
+    additional_headers: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
+    """Sent with every request. They often contain credentials."""
+    metadata: Mapping[str, str] = field(default_factory=dict[str, str])
+    created_at_ms: int = 0
+    protocol_version_min: int = 5
+    protocol_version_max: int = 5
+    sdk_version: str | None = None
+    services: Mapping[str, Service] = field(default_factory=dict[str, Service])
+
+    @property
+    def is_function(self) -> bool:
+        """Whether the deployment is an AWS Lambda function instead of an HTTP service."""
+        return is_arn(self.uri)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HandlerDefaults:
+    """The options where neither handler nor service sets a value."""
+
+    idempotency_retention_ms: int = _DAY_MS
+    workflow_completion_retention_ms: int = _DAY_MS
+    journal_retention_ms: int = _DAY_MS
+    inactivity_timeout_ms: int = 60_000
+    abort_timeout_ms: int = 600_000
+    retry: InvocationRetryOptions = field(default_factory=InvocationRetryOptions)
+
+    @staticmethod
+    def of(options: NodeOptions) -> HandlerDefaults:
+        """The defaults from a node's configuration."""
+        return HandlerDefaults(
+            idempotency_retention_ms=options.default_idempotency_retention_ms,
+            workflow_completion_retention_ms=options.default_workflow_completion_retention_ms,
+            journal_retention_ms=options.default_journal_retention_ms,
+            inactivity_timeout_ms=options.worker.invoker.inactivity_timeout_ms,
+            abort_timeout_ms=options.worker.invoker.abort_timeout_ms,
+            retry=options.default_retry_policy,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResolvedHandler:
+    """A handler with all options that apply to its calls."""
+
+    service: str
+    handler: str
+    kind: TargetKind
+    public: bool
+    deployment: str
+    revision: int
+    input: InputRules
+    output: OutputRules
+    idempotency_retention_ms: int
+    workflow_completion_retention_ms: int
+    journal_retention_ms: int
+    inactivity_timeout_ms: int
+    """0 if the deployment uses request-response mode, because it then cannot wait."""
+    abort_timeout_ms: int
+    preload: tuple[str, ...] | None
+    """See `Overrides.preload`."""
+    retry: InvocationRetryOptions
+
+    def retention(self) -> Retention:
+        """How long the data of a call is kept after its end, with or without an idempotency key:
+        clients can also request the outcome by the invocation id. The journal is never kept longer
+        than the outcome.
+        """
+        outcome_ms = self.idempotency_retention_ms
+        if self.kind is TargetKind.WORKFLOW_RUN:
+            outcome_ms = self.workflow_completion_retention_ms
+        return Retention(outcome_ms, min(self.journal_retention_ms, outcome_ms))
+
+
+_DEFAULTS: Final = HandlerDefaults()
+_Found: TypeAlias = tuple[HandlerDefaults, ResolvedHandler]
+
+
+@dataclass(frozen=True, slots=True)
+class Schema:
+    """Everything registered in a cluster, at one version."""
+
+    version: Version
+    deployments: Mapping[str, Deployment] = field(default_factory=dict[str, Deployment])
+    """By id."""
+    subscriptions: tuple[Any, ...] = ()
+    """Subscriptions of other servers on this cluster. Kept unchanged."""
+    problem: str | None = None
+    """Why this version of the object could not be read. The content is then an older version and
+    MUST NOT be written back.
+    """
+    origin: bytes | None = field(default=None, repr=False, compare=False)
+    """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
+    _latest: Mapping[str, Deployment] = field(init=False, repr=False, compare=False)
+    _resolved: dict[tuple[str, str, str | None], _Found] = field(
+        init=False, repr=False, compare=False, default_factory=dict[Any, _Found]
+    )
+    """Results of `handler`, cached because every call needs them. Values never change."""
+
+    def __post_init__(self) -> None:
+        latest: dict[str, Deployment] = {}
+        for deployment in self.deployments.values():
+            for name, service in deployment.services.items():
+                known = latest.get(name)
+                if known is None or known.services[name].revision < service.revision:
+                    latest[name] = deployment
+        object.__setattr__(self, "_latest", latest)
+
+    def service_names(self) -> tuple[str, ...]:
+        """All service names, sorted."""
+        return tuple(sorted(self._latest))
+
+    def deployment(self, deployment: str) -> Deployment | None:
+        """The deployment with this id."""
+        return self.deployments.get(deployment)
+
+    def latest_deployment(self, service: str) -> Deployment | None:
+        """The deployment for new calls of a service."""
+        return self._latest.get(service)
+
+    def service(self, name: str) -> Service | None:
+        """The latest revision of a service."""
+        deployment = self._latest.get(name)
+        return None if deployment is None else deployment.services[name]
+
+    def handler(
+        self,
+        service: str,
+        handler: str,
+        defaults: HandlerDefaults | None = None,
+        deployment: str | None = None,
+    ) -> ResolvedHandler | None:
+        """The options of a call. They come from the latest revision, or from the deployment to
+        which the call is pinned. None if the handler does not exist.
+        """
+        given = defaults or _DEFAULTS
+        cached = self._resolved.get((service, handler, deployment))
+        if cached is not None and cached[0] is given:
+            return cached[1]
+        where = self.deployments.get(deployment) if deployment else self._latest.get(service)
+        known = where.services.get(service) if where else None
+        found = known.handlers.get(handler) if known else None
+        if where is None or known is None or found is None:
+            return None
+        resolved = _resolve(where, known, found, given)
+        self._resolved[service, handler, deployment] = given, resolved
+        return resolved
+
+
+def _resolve(
+    deployment: Deployment, service: Service, handler: Handler, defaults: HandlerDefaults
+) -> ResolvedHandler:
+    own, around = handler.overrides, service.overrides
+    pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
+    return ResolvedHandler(
+        service=service.name,
+        handler=handler.name,
+        kind=handler.kind,
+        public=service.public and handler.public is not False,
+        deployment=deployment.id,
+        revision=service.revision,
+        input=handler.input,
+        output=handler.output,
+        idempotency_retention_ms=_first(
+            own.idempotency_retention_ms,
+            around.idempotency_retention_ms,
+            defaults.idempotency_retention_ms,
+        ),
+        workflow_completion_retention_ms=_first(
+            own.workflow_completion_retention_ms,
+            around.workflow_completion_retention_ms,
+            defaults.workflow_completion_retention_ms,
+        ),
+        journal_retention_ms=_first(
+            own.journal_retention_ms, around.journal_retention_ms, defaults.journal_retention_ms
+        ),
+        inactivity_timeout_ms=_first(
+            own.inactivity_timeout_ms, around.inactivity_timeout_ms, defaults.inactivity_timeout_ms
+        )
+        if pausing
+        else 0,
+        abort_timeout_ms=_first(
+            own.abort_timeout_ms, around.abort_timeout_ms, defaults.abort_timeout_ms
+        ),
+        preload=(own if own.tells_preload else around).preload,
+        retry=own.retry.apply(around.retry.apply(defaults.retry)),
+    )
+
+
+def _first(own: int | None, around: int | None, default: int) -> int:
+    if own is not None:
+        return own
+    return default if around is None else around

@@ -1,0 +1,1 @@
+"""The nouns of the replicated log: positions, records, chains, replication, storage states."""

@@ -1,0 +1,308 @@
+"""The requests about invocations that ingress and admin nodes send to the leader of a partition.
+
+    SubmitInvocation    run this invocation; answered when it is in the log, or with its outcome
+    SubmitPiece         keep a piece of its argument, which is large
+    ReadPiece           return a piece of its result, which is large
+    AttachInvocation    return the outcome of an invocation, at once or when it has ended
+    NotifyInvocation    send it a signal: complete an awakeable, or cancel it
+    ControlInvocation   kill, pause, resume, purge, restart
+    ReadRows            read rows of one table of the partition, for queries
+    ReadBounds          tell where the sorted lists of several partitions begin
+
+All requests are idempotent by the id of the invocation. So a caller that gets no answer sends the
+request again, to the current leader. A node that does not lead the partition answers NOT_READY.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Any
+
+import msgspec
+
+from restate_node.types.execution.invocations import Invocation, Outcome, RawInvocationId
+from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.large_values import LargeValue, Piece, Reference
+from restate_node.types.execution.targets import Target
+from restate_node.types.ids import PartitionId
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True):
+    """Base of all messages in this module."""
+
+
+class SubmitInvocation(_Message, frozen=True):
+    """Run an invocation. If one with this id exists already, the answer is about that one.
+
+    With `wait` the answer comes when the invocation has ended, so it may take as long as the
+    handler. A caller that stops waiting can send the same invocation again, or attach to it.
+    """
+
+    partition: PartitionId
+    invocation: Invocation
+    wait: bool
+
+
+class SubmitPiece(_Message, frozen=True):
+    """Keep the next piece of a large argument or signal for this invocation. The answer is
+    `Proposed`. Since format 2 (`protocol.cluster_format`).
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    piece: Piece
+
+
+class ReadPiece(_Message, frozen=True):
+    """Return a piece of a large result. Since format 2."""
+
+    partition: PartitionId
+    reference: Reference
+    number: int
+
+
+class PieceRead(_Message, frozen=True):
+    """The answer to ReadPiece."""
+
+    content: bytes
+
+
+class Submitted(_Message, frozen=True):
+    """The invocation is in the log. `outcome` is present only if the caller asked to wait."""
+
+    is_new: bool
+    """False if an invocation with this id existed before."""
+    start_at_ms: int | None = None
+    outcome: Outcome | None = None
+    expires_at_ms: int | None = None
+    """When the outcome will be deleted."""
+    large: LargeValue | None = None
+    """Present if the result in `outcome` is a reference. Since format 2."""
+
+
+class AttachInvocation(_Message, frozen=True):
+    """Return the outcome of an invocation. With `wait` the answer comes when it has ended."""
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    wait: bool
+    random_seed: int | None = None
+    """Only the submitter knows it. With it, the caller also gets an outcome without retention.
+    Since format 2 (`protocol.cluster_format`).
+    """
+    stored_bytes_max: int = 0
+    """If a stored outcome is larger than this, return only its size. 0 sets no limit."""
+
+
+class AttachStatus(IntEnum):
+    """What the leader knows about the invocation."""
+
+    NOT_FOUND = 0
+    """The invocation does not exist, or is already deleted."""
+    NOT_READY = 1
+    """The invocation has not ended."""
+    ENDED = 2
+
+
+class Attached(_Message, frozen=True):
+    """The outcome of an invocation, if it has ended."""
+
+    status: AttachStatus
+    outcome: Outcome | None = None
+    expires_at_ms: int | None = None
+    target: Target | None = None
+    """The called handler, which determines the content type of the outcome. Present with an
+    outcome.
+    """
+    has_begun: bool = False
+    """For an invocation that has not ended: whether its handler has started."""
+    large_outcome_bytes: int = 0
+    """The size of an outcome that is missing because it exceeds the limit of the request."""
+    large: LargeValue | None = None
+    """As in `Submitted`."""
+
+
+class NotifyInvocation(_Message, frozen=True):
+    """Send a signal to an invocation, as a SIGNAL_NOTIFICATION entry. The answer is `Proposed`,
+    even if the invocation does not exist: it confirms the sending, not the delivery.
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    signal: Entry
+
+
+class NotifyInPieces(_Message, frozen=True):
+    """Send a signal whose value was sent before with `SubmitPiece`. The answer is `Controlled`,
+    with NOT_FOUND if the pieces are no longer kept. Since format 2.
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    signal: Entry
+    pieces: int
+
+
+class Control(IntEnum):
+    """What an operator can do with an invocation."""
+
+    CANCEL = 0
+    KILL = 1
+    PAUSE = 2
+    RESUME = 3
+    PURGE = 4
+    PURGE_JOURNAL = 5
+    RESTART_AS_NEW = 6
+
+
+class ControlInvocation(_Message, frozen=True):
+    """Control an invocation. The answer comes when the request was applied or refused.
+
+    `deployment` is the one on which to resume or restart. If it is None, a resumed invocation stays
+    on its pinned deployment, and a restarted one uses the latest. `copy_entries` is the number of
+    entries after the input that a restart keeps. If it is not 0, `deployment` MUST be given.
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    control: Control
+    deployment: str | None = None
+    new_invocation: RawInvocationId | None = None
+    """The id of the restarted invocation. The caller chooses it, so that a repeated request does
+    not restart it twice.
+    """
+    copy_entries: int = 0
+    protocol_version: int | None = None
+    """The protocol version for a restart from the beginning on `deployment`."""
+
+
+class ControlStatus(IntEnum):
+    """The result of a ControlInvocation."""
+
+    DONE = 0
+    ALREADY = 1
+    """The invocation already had the requested state."""
+    ACCEPTED = 2
+    """The running invocation was notified and will follow."""
+    NOT_FOUND = 3
+    NOT_RUNNING = 4
+    """Refused: the invocation has ended, or has not started and cannot be paused."""
+    NOT_COMPLETED = 5
+    """Refused: the invocation has not ended."""
+    UNSUPPORTED = 6
+    """Refused: this kind of invocation does not support the request."""
+    JOURNAL_MISSING = 7
+    """Refused: the journal is required but deleted."""
+    NOT_BEGUN = 8
+    """Refused: the invocation is waiting for its start time or its key."""
+    PREFIX_OPEN = 9
+    """Refused: some of the entries to keep do not exist or are not completed."""
+    PIN_FIXED = 10
+    """Refused: a running or unpinned invocation cannot move to another deployment."""
+
+
+class Controlled(_Message, frozen=True):
+    """The answer to ControlInvocation."""
+
+    status: ControlStatus
+    new_invocation: RawInvocationId | None = None
+
+
+class Reading(IntEnum):
+    """How a leader reads rows. If it cannot use a mode, it reads by key and reports that."""
+
+    BY_KEY = 0
+    """In the order of the keys in the store."""
+    NEWEST_FIRST = 1
+    """Invocations, in the order of their creation time."""
+    OLDEST_FIRST = 2
+    COUNTED = 3
+    """One row for all invocations that are equal in the requested columns. Their number follows the
+    last column. `id` and `created_at` are those of the oldest one.
+    """
+    COUNTED_BUT_INVOKED = 4
+    """The same for stored statuses, but each invocation that is invoked has its own row. Only these
+    rows have an `id`.
+    """
+    SELECTED = 5
+    """Newest first if the filters let few invocations pass, else by key."""
+    LAST_CHANGED_FIRST = 6
+    """Invocations, in the order of the time at which they were modified."""
+    FIRST_CHANGED_FIRST = 7
+    ONE_OF_EACH_KEY = 8
+    """At least one of the invocations that have ended for each service, handler and key."""
+
+
+class ReadRows(_Message, frozen=True):
+    """Read rows of one table of a partition. The rows have the state of some moment during the
+    request.
+
+    The answer is one page: as many rows as fit, starting after the key `after`. That key is opaque
+    and comes from the previous answer; an empty one starts at the beginning. `invocation`,
+    `service` and `key` filter the rows if the table has such a column. `columns` are the columns of
+    the rows, and None requests all. A page read by key ends before a row that is stored in more
+    than `row_bytes_max`; 0 sets no limit. The fields behind it filter invocations, unless they are
+    read by key.
+    """
+
+    partition: PartitionId
+    table: str
+    after: bytes = b""
+    invocation: RawInvocationId | None = None
+    service: str | None = None
+    key: str | None = None
+    rows_max: int = 1024
+    columns: tuple[str, ...] | None = None
+    reading: Reading = Reading.BY_KEY
+    row_bytes_max: int = 0
+    statuses: tuple[str, ...] | None = None
+    services: tuple[str, ...] | None = None
+    handlers: tuple[str, ...] | None = None
+    has_failed: bool | None = None
+    """False selects all invocations that have not failed, including those that have not ended."""
+    created_from_ms: int = 0
+    created_before_ms: int | None = None
+    ended_from_ms: int | None = None
+    """The answer may also contain invocations that ended earlier."""
+    deployments: tuple[str, ...] | None = None
+    """Selects invocations that began on these deployments. Others are omitted only once ended."""
+    scope: str | None = None
+    """Rows outside of this scope may be left out."""
+    through_ms: int | None = None
+    """A page by time may exceed `rows_max`, to end with the first row beyond this time."""
+
+    @property
+    def is_timed(self) -> bool:
+        """Whether the request filters invocations by time."""
+        times = self.created_from_ms or None, self.created_before_ms, self.ended_from_ms
+        return times != (None, None, None)
+
+
+class Rows(_Message, frozen=True):
+    """One page of rows, possibly empty. `after` is None on the last page. A row has one value per
+    column: None, bool, int, str, bytes, or a list of these. Times are in milliseconds since 1970.
+    `large_row_bytes` is the size of the next row if it exceeds the limit.
+    """
+
+    rows: list[list[Any]]
+    after: bytes | None
+    reading: Reading = Reading.BY_KEY
+    is_narrow: bool = False
+    """Rows have the columns that `ReadRows.columns` names, in that order. Release 0.1.0 sends all
+    columns, in the order of the table.
+    """
+    large_row_bytes: int = 0
+
+
+class ReadBounds(_Message, frozen=True):
+    """Ask a node where the rows of these reads begin. Each read is sorted by a time."""
+
+    reads: tuple[ReadRows, ...]
+
+
+class Bounds(_Message, frozen=True):
+    """For each partition, an upper bound of its rows' times if the newest come first, else a lower
+    bound. A partition is missing if the node does not lead it, or has no index of it.
+    """
+
+    times_ms: dict[PartitionId, int]

@@ -1,0 +1,250 @@
+"""The messages between sequencers, log servers and readers about one loglet.
+
+Every answer contains the loglet's state on that log server: its local tail, the global tail that it
+knows, and whether it is sealed. All offsets are *next free* offsets unless they are called first or
+last. The structs are sent unchanged, as msgpack arrays. New fields are appended with a default.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import msgspec
+
+from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
+from restate_node.types.log.offsets import LogletOffset
+
+
+class Status(IntEnum):
+    """The status in a log server's answer. The numbers are those of the control plane's
+    `log_server_common.Status`.
+    """
+
+    OK = 1
+    DISABLED = 2
+    """The log server accepts no writes, after a disk error or because it is disabled. Do not retry
+    here.
+    """
+    DROPPED = 3
+    """Not done, for example because the request expired or the server is overloaded. Retry."""
+    SEALED = 4
+    SEALING = 5
+    SEQUENCER_MISMATCH = 6
+    OUT_OF_BOUNDS = 7
+    """The store would leave a gap after the local tail."""
+    MALFORMED = 8
+
+
+class RecordStatus(IntEnum):
+    """The status of a range of offsets in a digest. Offsets that it does not mention are not
+    stored.
+    """
+
+    TRIMMED = 1
+    ARCHIVED = 2
+    EXISTS = 3
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True):
+    """Base of all messages in this module."""
+
+
+class LogletHeader(_Message, frozen=True):
+    """The state of the loglet on one log server."""
+
+    status: Status
+    local_tail: LogletOffset
+    known_global_tail: LogletOffset
+    sealed: bool
+
+
+class StoredRun(_Message, frozen=True, gc=False):
+    """`count` consecutive records from `first_offset`, joined as in `types.log.records`."""
+
+    first_offset: LogletOffset
+    count: int
+    body: bytes
+
+
+# ---------------------------------------------------------------- to a log server
+
+
+class Store(_Message, frozen=True):
+    """Store these records. The log server answers with a LogletHeader once they are durable."""
+
+    loglet: LogletId
+    sequencer: GenerationalNodeId
+    known_global_tail: LogletOffset
+    first_offset: LogletOffset
+    count: int
+    body: bytes
+    expires_at_ms: int = 0
+    """Unix time after which the sender no longer waits; 0 means no limit."""
+    repair: bool = False
+    """Sent by a repair: accepted on a sealed loglet and from any node."""
+
+
+class Release(_Message, frozen=True):
+    """Announces a new global tail. One-way."""
+
+    loglet: LogletId
+    known_global_tail: LogletOffset
+
+
+class Seal(_Message, frozen=True):
+    """Accept no more records of this sequencer. The log server answers with a LogletHeader once
+    that is durable.
+    """
+
+    loglet: LogletId
+    sequencer: GenerationalNodeId
+
+
+class GetLogletInfo(_Message, frozen=True):
+    loglet: LogletId
+
+
+class LogletInfo(_Message, frozen=True):
+    header: LogletHeader
+    trim_point: LogletOffset
+    """Highest trimmed offset, 0 when nothing was trimmed."""
+
+
+class GetRecords(_Message, frozen=True):
+    """Read `[from_offset, to_offset)` up to the byte limit, but at least one record."""
+
+    loglet: LogletId
+    from_offset: LogletOffset
+    to_offset: LogletOffset
+    bytes_max: int
+    beyond_global_tail: bool = False
+    """Read records that are not known to be committed, too."""
+
+
+class Records(_Message, frozen=True):
+    """Runs in order. An offset between two runs is not stored here."""
+
+    header: LogletHeader
+    trim_point: LogletOffset
+    next_offset: LogletOffset
+    """Where to continue. The answer covers everything below."""
+    runs: list[StoredRun]
+
+
+class TrimLoglet(_Message, frozen=True):
+    """Delete everything up to and including `trim_point`."""
+
+    loglet: LogletId
+    trim_point: LogletOffset
+    known_global_tail: LogletOffset
+
+
+class Trimmed(_Message, frozen=True):
+    header: LogletHeader
+    trim_point: LogletOffset
+
+
+class WaitForTail(_Message, frozen=True):
+    """Answered with a LogletHeader when the tail has reached `offset` or the loglet is sealed."""
+
+    loglet: LogletId
+    offset: LogletOffset
+    committed: bool = False
+    """Wait for the global tail (a reader), instead of the local or global one (find-tail)."""
+
+
+class GetDigest(_Message, frozen=True):
+    """Asks which offsets of `[from_offset, to_offset]` (inclusive) the log server has."""
+
+    loglet: LogletId
+    from_offset: LogletOffset
+    to_offset: LogletOffset
+
+
+class DigestEntry(_Message, frozen=True):
+    """The offsets `[from_offset, to_offset]`, inclusive."""
+
+    from_offset: LogletOffset
+    to_offset: LogletOffset
+    status: RecordStatus
+
+
+class Digest(_Message, frozen=True):
+    header: LogletHeader
+    entries: list[DigestEntry]
+
+
+class GetChecksums(_Message, frozen=True):
+    """Asks which offsets of `[from_offset, to_offset)` the log server has, with checksums."""
+
+    loglet: LogletId
+    from_offset: LogletOffset
+    to_offset: LogletOffset
+
+
+class ChecksumRun(_Message, frozen=True):
+    """Consecutive records. `sums` has eight bytes per record."""
+
+    first_offset: LogletOffset
+    sums: bytes
+
+
+class Checksums(_Message, frozen=True):
+    """Runs in order. An offset below `next_offset` that is in no run is not stored here."""
+
+    header: LogletHeader
+    trim_point: LogletOffset
+    next_offset: LogletOffset
+    """Where to continue. The answer covers everything below."""
+    runs: list[ChecksumRun]
+
+
+# ---------------------------------------------------------------- to a sequencer
+
+
+class AppendStatus(IntEnum):
+    """The status in a sequencer's answer to an append."""
+
+    OK = 1
+    SEALED = 2
+    """The loglet accepts no more records. Use the next segment, or create it."""
+    NOT_SEQUENCER = 3
+    """This node is not, or no longer, the sequencer of the loglet. Refresh the chain."""
+    RECONFIGURE = 4
+    """No write quorum is available, or all offsets are used. Extend the chain."""
+    OVERLOADED = 5
+    """The window is full. Retry after a pause."""
+    MALFORMED = 6
+
+
+class Append(_Message, frozen=True):
+    """Order and replicate these records. The sequencer answers when they are committed."""
+
+    log: LogId
+    segment: SegmentIndex
+    loglet: LogletId
+    count: int
+    body: bytes
+
+
+class Appended(_Message, frozen=True):
+    """`first_offset` is valid only with status OK."""
+
+    status: AppendStatus
+    first_offset: LogletOffset
+    known_global_tail: LogletOffset
+
+
+class GetSequencerState(_Message, frozen=True):
+    log: LogId
+    segment: SegmentIndex
+    loglet: LogletId
+
+
+class SequencerState(_Message, frozen=True):
+    """`status` is OK if this node sequences the loglet and it is open, otherwise SEALED or
+    NOT_SEQUENCER.
+    """
+
+    status: AppendStatus
+    known_global_tail: LogletOffset

@@ -1,0 +1,143 @@
+"""The messages between controllers, ingresses and partition processors.
+
+The controller asks every node for its processors (`GetNodeState`) and tells workers what to run
+(`ControlProcessors`). An ingress sends a user's request to the leader of the partition
+(`PatchState`). An admin node does the same with an operator's request for a snapshot
+(`CreateSnapshot`).
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import msgspec
+
+from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId
+from restate_node.types.log.offsets import Lsn
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True):
+    """Base of all messages in this module."""
+
+
+class RunMode(IntEnum):
+    """The numbers of the control plane's `cluster.RunMode`."""
+
+    LEADER = 1
+    FOLLOWER = 2
+
+
+class DetailedRunMode(IntEnum):
+    """The numbers of the control plane's `cluster.DetailedRunMode`."""
+
+    CANDIDATE = 1
+    FOLLOWER = 2
+    BECOMING_LEADER = 3
+    LEADER = 4
+
+
+class ReplayStatus(IntEnum):
+    """The numbers of the control plane's `cluster.ReplayStatus`."""
+
+    STARTING = 1
+    ACTIVE = 2
+    CATCHING_UP = 3
+
+
+class ProcessorStatus(_Message, frozen=True):
+    """The status of one processor on its node. LSNs name records, except `target_tail_lsn`, which
+    is the next free one.
+    """
+
+    partition: PartitionId
+    planned_mode: RunMode
+    effective_mode: RunMode
+    detailed_mode: DetailedRunMode
+    replay_status: ReplayStatus
+    updated_at_ms: int
+    observed_epoch: LeaderEpoch | None = None
+    observed_leader: GenerationalNodeId | None = None
+    applied_lsn: Lsn | None = None
+    applied_at_ms: int | None = None
+    durable_lsn: Lsn | None = None
+    target_tail_lsn: Lsn | None = None
+    archived_lsn: Lsn | None = None
+
+
+class GetNodeState(_Message, frozen=True):
+    """Asks a node for its status and its partition processors."""
+
+
+class NodeState(_Message, frozen=True):
+    """The answer of any node. `processors` is empty if the node is not a worker."""
+
+    node: GenerationalNodeId
+    uptime_s: int
+    processors: list[ProcessorStatus]
+    disk_is_full: bool = False
+    """The node accepts no new work, and others should lead its partitions. Nodes of version 0.1.0
+    do not send this field, and ignore it.
+    """
+
+
+class Assignment(_Message, frozen=True):
+    """What a worker needs to know of one partition: its epoch metadata and its target leader."""
+
+    partition: PartitionId
+    epoch_metadata: bytes
+    """A StorageCodec blob, as in the metadata store."""
+    target_leader: GenerationalNodeId | None
+
+
+class ControlProcessors(_Message, frozen=True):
+    """Run these partitions, and stop those that no longer include this worker. Idempotent. The
+    worker ignores older versions of the metadata.
+    """
+
+    assignments: list[Assignment]
+
+
+class ControlAccepted(_Message, frozen=True):
+    """The worker has received the assignments."""
+
+
+class PatchState(_Message, frozen=True):
+    """Replace the state of a virtual object or workflow. The leader answers when the record is
+    committed.
+
+    A node that does not lead the partition answers NOT_READY.
+    """
+
+    partition: PartitionId
+    service: str
+    key: str
+    new_state: dict[str, bytes]
+    expected_version: str | None = None
+    scope: str | None = None
+    """Since format 2: an older leader would ignore it."""
+
+
+class Proposed(_Message, frozen=True):
+    """The record is in the log, at this LSN."""
+
+    lsn: Lsn
+
+
+class CreateSnapshot(_Message, frozen=True):
+    """Publish a snapshot of a partition that includes `at_least`. Idempotent: a stored snapshot
+    that is new enough suffices.
+
+    A node that does not lead the partition answers NOT_READY. A node without a repository answers
+    FORBIDDEN.
+    """
+
+    partition: PartitionId
+    at_least: Lsn | None = None
+
+
+class SnapshotCreated(_Message, frozen=True):
+    """A snapshot in the repository. It includes all records up to `min_applied_lsn`."""
+
+    snapshot_id: str
+    log_id: LogId
+    min_applied_lsn: Lsn

@@ -1,0 +1,57 @@
+"""The table `[admin]`: the admin API and the cluster controller."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.ports import (
+    ADVERTISED_HOST,
+    BIND_ADDRESS,
+    BIND_IP,
+    KEEP_ALIVE,
+    PORT_MAX,
+    REQUESTS,
+)
+from restate_node.types.options.settings import (
+    MINUTE_MS,
+    Kind,
+    choice,
+    count,
+    duration,
+    flag,
+    of_kind,
+    text,
+)
+from restate_node.types.options.tls import PORT_MODE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AdminOptions:
+    """The admin API and the cluster controller."""
+
+    bind_ip: Annotated[str | None, text(BIND_IP)] = None
+    bind_port: Annotated[int, count("Port to listen on.", maximum=PORT_MAX)] = 9070
+    bind_address: Annotated[str | None, of_kind(Kind.ADDRESS, BIND_ADDRESS)] = None
+    advertised_host: Annotated[str | None, text(ADVERTISED_HOST)] = None
+    advertised_address: Annotated[
+        str | None, of_kind(Kind.URL, "Where users reach it. Unset: made from bind-address.")
+    ] = None
+    tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
+    keep_alive_timeout_ms: Annotated[int, duration(KEEP_ALIVE)] = 15 * MINUTE_MS
+    concurrent_api_requests_limit: Annotated[int, count(REQUESTS, minimum=1)] = 8192
+    allowed_hosts: Annotated[
+        tuple[str, ...],
+        of_kind(Kind.TEXTS, "Other names of this API, such as a proxy's, for use by web pages."),
+    ] = ()
+    heartbeat_interval_ms: Annotated[
+        int, duration("Pause between two collections of every node's state.")
+    ] = 1500
+    disable_cluster_controller: Annotated[
+        bool, flag("Serve the API, but never steer the cluster from this node.")
+    ] = False
+    disable_web_ui: Annotated[bool, flag("Serve no web page at /ui.")] = False
+    web_ui_read_only: Annotated[
+        bool, flag("The web page shows everything, and changes nothing.")
+    ] = False

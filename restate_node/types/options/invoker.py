@@ -1,0 +1,116 @@
+"""The table `[worker.invoker]`: calls to the services of users."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from restate_node.types.options.networking import MESSAGE_LIMIT_KEY
+from restate_node.types.options.settings import (
+    MEBIBYTE,
+    MINUTE_MS,
+    SECOND_MS,
+    Kind,
+    count,
+    duration,
+    flag,
+    of_kind,
+    size,
+    text,
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InvokerOptions:
+    """Calls to the services of users."""
+
+    inactivity_timeout_ms: Annotated[
+        int,
+        duration(
+            "A silent invocation is asked to suspend after this time. 0s: at once.", minimum=0
+        ),
+    ] = MINUTE_MS
+    abort_timeout_ms: Annotated[
+        int,
+        duration(
+            "If it does not suspend within this further time, the attempt is aborted.", minimum=0
+        ),
+    ] = 10 * MINUTE_MS
+    connect_timeout_ms: Annotated[int, duration("Limit for opening a connection to a service.")] = (
+        10 * SECOND_MS
+    )
+    http2_keep_alive_interval_ms: Annotated[
+        int,
+        duration(
+            "A connection to a service that is silent this long is pinged; 0s: never.", minimum=0
+        ),
+    ] = 40 * SECOND_MS
+    http2_keep_alive_timeout_ms: Annotated[
+        int, duration("A ping that stays unanswered this long ends the connection.")
+    ] = 20 * SECOND_MS
+    http2_idle_connection_timeout_ms: Annotated[
+        int, duration("A connection without exchanges is closed after this; 0s: never.", minimum=0)
+    ] = 5 * MINUTE_MS
+    http2_streams_per_connection_limit: Annotated[
+        int, count("Exchanges at a time on one connection; the service may want fewer.", minimum=1)
+    ] = 128
+    http2_initial_stream_window_size_bytes: Annotated[
+        int, size("What a service may send ahead in one exchange, at least 64KiB.")
+    ] = 2 * MEBIBYTE
+    http2_initial_connection_window_size_bytes: Annotated[
+        int, size("What a service may send ahead on one connection, at least 64KiB.")
+    ] = 5 * MEBIBYTE
+    http_proxy: Annotated[
+        str | None,
+        of_kind(
+            Kind.URL,
+            "Proxy for requests to http:// services. The variable HTTP_PROXY has precedence.",
+        ),
+    ] = field(default=None, repr=False)
+    no_proxy: Annotated[
+        tuple[str, ...], of_kind(Kind.TEXTS, "Hosts, domains and networks that need no proxy.")
+    ] = ()
+    allow_link_local_addresses: Annotated[
+        bool,
+        flag(
+            "Also call services at link-local addresses, such as the metadata services of clouds."
+        ),
+    ] = False
+    aws_profile: Annotated[
+        str | None, text("Profile in the AWS files for calls of functions on AWS Lambda.")
+    ] = None
+    aws_assume_role_external_id: Annotated[
+        str | None,
+        text("External ID for assumed roles. The variable AWS_EXTERNAL_ID has precedence."),
+    ] = None
+    request_compression_threshold_bytes: Annotated[
+        int,
+        size("Requests above this size are compressed for functions that support zstd.", minimum=0),
+    ] = 4 * MEBIBYTE
+    request_identity_private_key_pem_file: Annotated[
+        str | None, text("Key that signs requests to services. Unset: not signed.")
+    ] = None
+    request_identity_expiration_ms: Annotated[
+        int, duration("How long a signature of a request is good, at least 1s.")
+    ] = MINUTE_MS
+    additional_request_headers: Annotated[
+        tuple[tuple[str, str], ...] | None,
+        of_kind(Kind.HEADERS, "Sent with each request. Unset: x-restate-cluster-name."),
+    ] = field(default=None, repr=False)
+    message_size_limit_bytes: Annotated[
+        int, size("Largest message from a service.", follows=MESSAGE_LIMIT_KEY)
+    ] = 32 * MEBIBYTE
+    concurrent_invocations_limit: Annotated[
+        int,
+        count(
+            "Invocations that run at a time per partition. A node runs at most 24,000.", minimum=1
+        ),
+    ] = 1000
+    eager_state_size_limit_bytes: Annotated[
+        int,
+        size(
+            "Largest state that is sent at the start of an invocation.",
+            minimum=0,
+            follows=MESSAGE_LIMIT_KEY,
+        ),
+    ] = 32 * MEBIBYTE

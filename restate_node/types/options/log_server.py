@@ -1,0 +1,21 @@
+"""The table `[log-server]`: the log store."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from restate_node.types.options.settings import flag
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogServerOptions:
+    """The store of log records."""
+
+    repair_after_data_loss: Annotated[
+        bool,
+        flag(
+            "A log server that lost its data starts all the same and waits for `restatectl "
+            "replicated-loglet repair`. Until then it takes no records and promises nothing."
+        ),
+    ] = False

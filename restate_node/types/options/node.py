@@ -1,0 +1,172 @@
+"""The keys at the top level of a node's configuration, and the tables below it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.nodes import NodeLocation, Role
+from restate_node.types.options.admin import AdminOptions
+from restate_node.types.options.bifrost import BifrostOptions
+from restate_node.types.options.choices import ListenMode, LogFormat
+from restate_node.types.options.gossip import GossipOptions
+from restate_node.types.options.ingress import IngressOptions
+from restate_node.types.options.log_server import LogServerOptions
+from restate_node.types.options.metadata_client import MetadataClientOptions
+from restate_node.types.options.metadata_server import MetadataServerOptions
+from restate_node.types.options.networking import NetworkingOptions
+from restate_node.types.options.ports import BIND_ADDRESS, PORT_MAX
+from restate_node.types.options.retry import InvocationRetryOptions
+from restate_node.types.options.settings import (
+    DAY_MS,
+    MEBIBYTE,
+    SECOND_MS,
+    Kind,
+    choice,
+    count,
+    duration,
+    flag,
+    of_kind,
+    prefixed,
+    size,
+    table,
+    text,
+)
+from restate_node.types.options.tls import SECRET, SECRET_REQUIRED, TlsOptions
+from restate_node.types.options.tracing import TracingOptions
+from restate_node.types.options.worker import WorkerOptions
+
+PARTITIONS_MAX = 65_535
+
+_ONE_COPY = ReplicationProperty.of_nodes(1)
+_NOWHERE = NodeLocation()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeOptions:
+    """Everything about one node."""
+
+    roles: Annotated[tuple[Role, ...], of_kind(Kind.CHOICES, "What this node hosts.", Role)] = (
+        tuple(Role)
+    )
+    processes: Annotated[
+        int | None,
+        count("Processes on Linux. auto: under load one per core, up to 4.", None, 1, 64, "auto"),
+    ] = None
+    cluster_name: Annotated[
+        str, text("Name of the cluster; nodes of another cluster are refused.")
+    ] = "localcluster"
+    cluster_secret: Annotated[str | None, text(SECRET)] = field(default=None, repr=False)
+    require_cluster_secret: Annotated[bool, flag(SECRET_REQUIRED)] = True
+    node_name: Annotated[
+        str, text("Permanent name of this node, unique in the cluster. Unset: the host's name.")
+    ] = ""
+    location: Annotated[
+        NodeLocation, of_kind(Kind.LOCATION, "Where the node stands: region or region.zone.")
+    ] = _NOWHERE
+    force_node_id: Annotated[
+        int | None,
+        count("Insist on this node id. Unset: the cluster gives one.", minimum=1),
+    ] = None
+    auto_provision: Annotated[
+        bool, flag("Provision a new cluster if there is none. Of several nodes, one does it.")
+    ] = True
+    base_dir: Annotated[str, text("Directory for everything that this node stores.")] = (
+        "restate-data"
+    )
+    listen_mode: Annotated[
+        ListenMode, choice("Kinds of socket to listen on. unix alone is not supported.", ListenMode)
+    ] = ListenMode.ALL
+    bind_ip: Annotated[str, text("Local address to listen on, also for other ports.")] = "0.0.0.0"
+    bind_port: Annotated[int, count("Port for nodes, operators and metrics.", maximum=PORT_MAX)] = (
+        5122
+    )
+    bind_address: Annotated[str | None, of_kind(Kind.ADDRESS, BIND_ADDRESS)] = None
+    use_random_ports: Annotated[
+        bool, flag("Take free ports where none is given, also for admin and ingress.")
+    ] = False
+    advertised_host: Annotated[
+        str | None,
+        text("Host in advertised addresses. Unset: bind-ip, or 127.0.0.1 if that means any."),
+    ] = None
+    advertised_address: Annotated[
+        str | None,
+        of_kind(Kind.URL, "Where other nodes reach this one. Unset: made from bind-address."),
+    ] = None
+    default_num_partitions: Annotated[
+        int,
+        count("Partitions of a new cluster; ignored later.", None, 1, PARTITIONS_MAX),
+    ] = 24
+    default_replication: Annotated[
+        ReplicationProperty,
+        of_kind(
+            Kind.REPLICATION, "Copies of logs and partitions in a new cluster: 2 or {node: 2}."
+        ),
+    ] = _ONE_COPY
+    shutdown_timeout_ms: Annotated[
+        int, duration("Time limit for an orderly stop. Remaining tasks are abandoned.")
+    ] = 4 * SECOND_MS
+    initialization_timeout_ms: Annotated[
+        int | None,
+        duration("A node stops if it has not joined a cluster after this time. Unset: it waits."),
+    ] = None
+    metadata_update_interval_ms: Annotated[
+        int, duration("Pause between two searches for newer metadata.")
+    ] = 10 * SECOND_MS
+    metadata_fetch_from_peer_timeout_ms: Annotated[
+        int, duration("Wait for metadata from another node before asking the store.")
+    ] = 3 * SECOND_MS
+    rocksdb_total_memory_size_bytes: Annotated[
+        int,
+        size("Caches and write buffers of RocksDB, at most; never above 1/16 of the free memory."),
+    ] = 72 * MEBIBYTE
+    log_filter: Annotated[str, text("Least level to log, by component.")] = "warn,restate=info"
+    log_format: Annotated[LogFormat, choice("Format of log lines.", LogFormat)] = LogFormat.PRETTY
+    log_disable_ansi_codes: Annotated[bool, flag("No colours in log lines.")] = False
+    disable_config_sql_table: Annotated[
+        bool, flag("Hide this node's configuration from SQL queries.")
+    ] = False
+    default_journal_retention_ms: Annotated[
+        int, duration("How long the journal of a completed invocation is kept.", minimum=0)
+    ] = DAY_MS
+    default_idempotency_retention_ms: Annotated[
+        int, duration("How long the result under an idempotency key is kept.", minimum=0)
+    ] = DAY_MS
+    default_workflow_completion_retention_ms: Annotated[
+        int, duration("How long a completed workflow is kept.", minimum=0)
+    ] = DAY_MS
+    gossip: Annotated[GossipOptions, prefixed("The failure detector.")] = field(
+        default_factory=GossipOptions
+    )
+    tracing: Annotated[TracingOptions, prefixed("Traces of invocations.")] = field(
+        default_factory=TracingOptions
+    )
+    default_retry_policy: Annotated[InvocationRetryOptions, table("Retries of invocations.")] = (
+        field(default_factory=InvocationRetryOptions)
+    )
+    metadata_client: Annotated[
+        MetadataClientOptions, table("How this node reaches the metadata servers.")
+    ] = field(default_factory=MetadataClientOptions)
+    metadata_server: Annotated[
+        MetadataServerOptions, table("The Raft group that holds cluster metadata.")
+    ] = field(default_factory=MetadataServerOptions)
+    bifrost: Annotated[BifrostOptions, table("The log.")] = field(default_factory=BifrostOptions)
+    log_server: Annotated[LogServerOptions, table("The store of log records.")] = field(
+        default_factory=LogServerOptions
+    )
+    worker: Annotated[WorkerOptions, table("Partition processors.")] = field(
+        default_factory=WorkerOptions
+    )
+    admin: Annotated[AdminOptions, table("The admin API and the cluster controller.")] = field(
+        default_factory=AdminOptions
+    )
+    ingress: Annotated[IngressOptions, table("Where clients call services.")] = field(
+        default_factory=IngressOptions
+    )
+    networking: Annotated[NetworkingOptions, table("Connections between nodes.")] = field(
+        default_factory=NetworkingOptions
+    )
+    tls: Annotated[TlsOptions, table("Encrypted connections, on all ports.")] = field(
+        default_factory=TlsOptions
+    )

@@ -1,0 +1,76 @@
+"""Checks that options do not contradict each other and are within their bounds.
+
+A node starts only if this check finds nothing. So an operator sees a contradiction at the start, in
+one line that says what to change, and not later in production. Pure, so that the simulator can
+check its options against the same rules.
+"""
+
+from __future__ import annotations
+
+from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import out_of_bounds, walk
+
+SECRET_CHARACTERS_MIN = 16
+
+
+def validate(options: NodeOptions) -> list[str]:
+    """One line for each violated bound or relation. Empty if the options are valid."""
+    found = [out_of_bounds(key, about, value) for key, about, value in walk(options)]
+    return [problem for problem in found if problem] + _relations(options) + _tls(options)
+
+
+def _relations(options: NodeOptions) -> list[str]:
+    return [line for holds, line in _rules(options) if not holds]
+
+
+def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
+    raft, bifrost = options.metadata_server, options.bifrost
+    snapshots = options.worker.snapshots
+    return [
+        (bool(options.roles), "roles = []: name at least one role"),
+        (
+            options.cluster_secret is None or len(options.cluster_secret) >= SECRET_CHARACTERS_MIN,
+            f"cluster-secret: use at least {SECRET_CHARACTERS_MIN} characters",
+        ),
+        (
+            len(set(options.roles)) == len(options.roles),
+            "roles: name each role once",
+        ),
+        (
+            raft.raft_election_ticks > raft.raft_heartbeat_ticks,
+            f"metadata-server.raft-election-tick = {raft.raft_election_ticks}: must exceed "
+            f"raft-heartbeat-tick = {raft.raft_heartbeat_ticks}",
+        ),
+        (
+            bifrost.record_size_limit_bytes <= options.networking.message_size_limit_bytes,
+            f"bifrost.record-size-limit = {bifrost.record_size_limit_bytes}: must not exceed "
+            f"networking.message-size-limit = {options.networking.message_size_limit_bytes}",
+        ),
+        (
+            snapshots.destination is None
+            or snapshots.destination.startswith(("s3://", "file:///")),
+            f"worker.snapshots.destination = {snapshots.destination!r}: "
+            "write s3://bucket/prefix or file:///directory",
+        ),
+    ]
+
+
+def _tls(options: NodeOptions) -> list[str]:
+    """Check that ports with TLS have what they need, and that other nodes can reach this one."""
+    tls, advertised = options.tls, options.advertised_address
+    if {tls.mode, options.admin.tls_mode, options.ingress.tls_mode} <= {TlsMode.OFF, None}:
+        return []
+    rules = [
+        (tls.cert_file and tls.key_file, "[tls]: set cert-file and key-file"),
+        (
+            tls.ca_files or not tls.require_client_auth,
+            "tls.require-client-auth = true: set tls.ca-files to the authorities that sign the "
+            "certificates of nodes",
+        ),
+        (
+            tls.mode is not TlsMode.REQUIRE or not (advertised or "").startswith("http://"),
+            f"advertised-address = {advertised}: write https://, because tls.mode = require",
+        ),
+    ]
+    return [line for holds, line in rules if not holds]

@@ -1,0 +1,51 @@
+"""The table `[worker]`: partition processors."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from restate_node.types.options.choices import DurabilityMode
+from restate_node.types.options.invoker import InvokerOptions
+from restate_node.types.options.settings import (
+    MEBIBYTE,
+    MINUTE_MS,
+    choice,
+    count,
+    duration,
+    size,
+    table,
+)
+from restate_node.types.options.snapshots import SnapshotOptions
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerOptions:
+    """Partition processors."""
+
+    internal_queue_length: Annotated[
+        int, count("Proposals of a leader that may wait for the log.", minimum=1)
+    ] = 1000
+    command_batch_records_max: Annotated[
+        int, count("Records applied in one transaction.", "max-command-batch-size", minimum=1)
+    ] = 32
+    command_batch_bytes_max: Annotated[
+        int, size("Bytes applied in one transaction.", "max-command-batch-bytes")
+    ] = MEBIBYTE
+    durability_mode: Annotated[
+        DurabilityMode | None,
+        choice(
+            "Where the effects of a record must be stored before the log is trimmed. "
+            "Unset: balanced in a cluster, replica-set-only on a single node.",
+            DurabilityMode,
+        ),
+    ] = None
+    trim_delay_interval_ms: Annotated[
+        int, duration("How long a log is kept after it became durable.", minimum=0)
+    ] = 10 * MINUTE_MS
+    invoker: Annotated[InvokerOptions, table("Calls to the services of users.")] = field(
+        default_factory=InvokerOptions
+    )
+    snapshots: Annotated[SnapshotOptions, table("Partition snapshots.")] = field(
+        default_factory=SnapshotOptions
+    )

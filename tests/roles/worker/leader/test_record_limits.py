@@ -1,0 +1,160 @@
+"""The size limit of a partition's records, and the handling of larger ones."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from restate_node.protocol.log.record_limit import RecordLimit, RecordTooLarge
+from restate_node.roles.worker.invoker.attempt import (
+    REPORT_BYTES_MAX,
+    REPORT_ENTRIES_MAX,
+    in_pieces,
+)
+from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.types.data_format import Format
+from restate_node.types.execution.invocations import Failure, Success
+from restate_node.types.ids import PartitionId
+from restate_node.types.options.invoker import InvokerOptions
+from restate_node.types.options.worker import WorkerOptions
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partitions import PartitionTable
+from restate_node.types.wal import ProposedEntry
+from tests.roles.worker.invocation_playground import Playground, becomes, submit
+from tests.roles.worker.worker_world import P0, World, run
+
+MIB = 1024 * 1024
+
+
+@pytest.mark.parametrize(
+    ("configured", "cluster_format", "size", "expected"),
+    [
+        (32 * MIB, Format.SECOND, 32 * MIB, None),
+        (32 * MIB, Format.SECOND, 32 * MIB + 1, "raise networking.message-size-limit"),
+        (50 * MIB, Format.SECOND, 49 * MIB, None),
+        (50 * MIB, Format.FIRST, 49 * MIB, "upgrade all nodes"),
+        (50 * MIB, Format.FIRST, 51 * MIB, "raise networking.message-size-limit"),
+        (50 * MIB, Format.FIRST, 32 * MIB, None),
+        (MIB, Format.FIRST, 2 * MIB, "raise networking.message-size-limit"),
+        (500 * MIB, Format.SECOND, 128 * MIB, None),
+        (500 * MIB, Format.SECOND, 129 * MIB, "up to 128MiB"),
+    ],
+)
+def test_limits(configured: int, cluster_format: Format, size: int, expected: str | None) -> None:
+    """Goal: the configured limit counts, and less while an older release could not take it; only
+    the second passes by itself. Method: a table.
+    """
+    limit = RecordLimit(configured, lambda: cluster_format)
+    if expected is None:
+        limit.check(size)
+        return
+    with pytest.raises(RecordTooLarge, match=expected) as refused:
+        limit.check(size)
+    assert refused.value.is_temporary is (expected == "upgrade all nodes")
+
+
+@pytest.mark.parametrize(
+    ("sizes", "expected"),
+    [
+        ([], [[]]),
+        ([1, 2, 3], [[1, 2, 3]]),
+        ([REPORT_BYTES_MAX, 1], [[REPORT_BYTES_MAX], [1]]),
+        ([5, 9 * MIB, 5, 5], [[5], [9 * MIB], [5, 5]]),
+        ([9 * MIB, 9 * MIB], [[9 * MIB], [9 * MIB]]),
+        ([1] * (REPORT_ENTRIES_MAX + 1), [[1] * REPORT_ENTRIES_MAX, [1]]),
+    ],
+)
+def test_reports_are_cut(sizes: list[int], expected: list[list[int]]) -> None:
+    """Goal: entries that fit one by one are stored, whatever came with them. Method: a table."""
+    pieces = in_pieces([ProposedEntry(0x0403, bytes(size)) for size in sizes])
+    assert [[len(entry.payload) for entry in piece] for piece in pieces] == expected
+
+
+def test_a_value_above_the_limit_ends_the_invocation() -> None:
+    """Goal: the caller reads which option to raise, and the key is free; no attempt follows.
+    Method: a limit of 2000 bytes, a value of 3000, then another call of the same key.
+    """
+
+    async def main(world: World) -> None:
+        attempts = 0
+
+        async def add(ctx: Conversation) -> bytes:
+            nonlocal attempts
+            attempts += 1
+            ctx.set("x", ctx.argument * 1000)
+            return b"set"
+
+        world.record_bytes_max = 2000
+        play = Playground(world, {"Counter/add": add})
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        large = await submit(worker, play.call("Counter", "add", "k", b"abc"))
+        assert isinstance(large.outcome, Failure)
+        assert "raise networking.message-size-limit" in large.outcome.message
+        small = await submit(worker, play.call("Counter", "add", "k", b"a"))
+        assert small.outcome == Success(b"set")
+        assert attempts == 2
+
+    run(main, 1)
+
+
+def test_a_result_above_32_mib() -> None:
+    """Goal: a raised limit counts; while a node of an older release is a member, the handler is
+    tried again. Method: a result of 33 MiB in a mixed cluster, which is then upgraded.
+    """
+
+    async def main(world: World) -> None:
+        async def add(ctx: Conversation) -> bytes:
+            return bytes(33 * MIB)
+
+        world.cluster_format = int(Format.FIRST)
+        play = Playground(world, {"Counter/add": add})
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        call = play.call("Counter", "add", "k")
+        asked = asyncio.ensure_future(submit(worker, call))
+        await becomes(worker, call.id, "backing-off")
+        world.cluster_format = int(Format.SECOND)
+        result = (await asked).large
+        assert result is not None and result.size_bytes == 33 * MIB
+
+    run(main, 1, WorkerOptions(invoker=InvokerOptions(message_size_limit_bytes=50 * MIB)))
+
+
+def test_messages_wait_for_room() -> None:
+    """Goal: a handler that sends more than an appender may hold does not end the leadership, each
+    time anew. Method: ten messages, of which the log of the other partition takes three at once.
+    """
+
+    async def main(world: World) -> None:
+        added: list[bytes] = []
+
+        async def spread(ctx: Conversation) -> bytes:
+            for number in range(10):
+                ctx.send("Counter", "add", ctx.argument.decode(), b"%d" % number + bytes(1000))
+            return b"sent"
+
+        async def add(ctx: Conversation) -> bytes:
+            added.append(ctx.argument[:1])
+            return b""
+
+        play = Playground(world, {"Greeter/spread": spread, "Counter/add": add})
+        world.table.set(PartitionTable.equal_ranges(2))
+        [worker] = await world.add_workers(1)
+        other = PartitionId(1)
+        world.place(1, partition=other)
+        await world.elect(worker)
+        await world.elect(worker, other)
+        key = next(k for k in map(str, range(99)) if partition_key_of_key(k) >= 1 << 63)
+        world.logs.full_bytes = 1500
+        assert (await submit(worker, play.call("Greeter", "spread", argument=key.encode()))).is_new
+
+        async def all_have_arrived() -> bool:
+            return len(added) == 10
+
+        await world.until(all_have_arrived)
+        assert added == [b"%d" % number for number in range(10)]
+        assert world.metadata.epoch(P0).epoch == 1
+
+    run(main, 1)

@@ -1,0 +1,202 @@
+"""More invocations than a node can run at once: all of them run, and each runs once."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.invocation_table import running
+from restate_node.roles.worker.invoker import invoker, slots
+from restate_node.roles.worker.invoker.attempt import Attempt
+from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.runtime.ports import StoreError
+from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.types.execution.invocations import Invocation, Success, raw_id
+from restate_node.types.ids import PartitionId
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.invocations import Control, ControlInvocation, SubmitInvocation
+from restate_node.types.options.invoker import InvokerOptions
+from restate_node.types.options.worker import WorkerOptions
+from restate_node.types.partitions import PartitionTable
+from tests.roles.worker.invocation_playground import Playground, becomes, column, ended, submit
+from tests.roles.worker.worker_world import P0, Worker, World, run
+
+P1 = PartitionId(1)
+ONE_AT_A_TIME = WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=1))
+
+
+class Gate:
+    """Services whose handlers wait until the gate is open."""
+
+    def __init__(self, world: World) -> None:
+        self.play = Playground(world, {"A/work": self._work, "B/work": self._work})
+        self.open = asyncio.Event()
+        self.begun: list[str] = []
+        self.inside = self.inside_max = 0
+
+    async def send(self, worker: Worker, name: str, partition: PartitionId = P0) -> Invocation:
+        """Submit a call. The first letter of its name is the service."""
+        call = self.play.call(name[0], "work", argument=name.encode())
+        call = replace(call, id=raw_id(partition << 63, self.play.made))
+        await worker.ask(SubmitInvocation(partition, call, False))
+        return call
+
+    async def until_begun(self, count: int) -> None:
+        async def have_begun() -> bool:
+            return len(self.begun) >= count
+
+        await self.play.world.until(have_begun)
+
+    async def _work(self, ctx: Conversation) -> bytes:
+        self.begun.append(ctx.argument.decode())
+        self.inside += 1
+        self.inside_max = max(self.inside_max, self.inside)
+        await self.open.wait()
+        self.inside -= 1
+        return b"done"
+
+
+async def leader_of_two(world: World, workers: int = 1) -> Worker:
+    world.table.set(PartitionTable.equal_ranges(2))
+    leader, *_ = await world.add_workers(workers)
+    world.place(*range(1, workers + 1), partition=P1)
+    await world.elect(leader)
+    await world.elect(leader, P1)
+    return leader
+
+
+def test_partitions_share_the_slots_of_their_node(monkeypatch) -> None:
+    """Goal: runs above the limit of the node wait, and partitions take turns. Method: one slot, and
+    a backlog in each of two partitions.
+    """
+    monkeypatch.setattr(slots, "SLOTS_MAX", 1)
+
+    async def main(world: World) -> None:
+        gate = Gate(world)
+        worker = await leader_of_two(world)
+        for name in ("A0", "A1", "A2", "A3"):
+            await gate.send(worker, name)
+        for name in ("B1", "B2"):
+            await gate.send(worker, name, P1)
+        gate.open.set()
+        await gate.until_begun(6)
+        assert (gate.begun, gate.inside_max) == (["A0", "A1", "B1", "A2", "B2", "A3"], 1)
+
+    run(main)
+
+
+def test_a_former_leader_frees_its_slots_and_its_queue(monkeypatch) -> None:
+    """Goal: the other partitions of the node get them. Method: partition 0 has the only slot and
+    fills the queues, and then moves to another node.
+    """
+    monkeypatch.setattr(slots, "SLOTS_MAX", 1)
+
+    async def main(world: World) -> None:
+        gate, world.queued_runs_max = Gate(world), 3
+        worker = await leader_of_two(world, workers=2)
+        for name, partition in (("A0", P0), ("A1", P0), ("A2", P0), ("B0", P1)):
+            await gate.send(worker, name, partition)
+        await world.elect(world.workers[1])
+        await gate.until_begun(3)
+        assert "B0" in gate.begun
+        for name in ("B1", "B2", "B3"):
+            await gate.send(worker, name, P1)
+
+    run(main)
+
+
+def test_a_full_queue_refuses_only_calls_that_would_join_it() -> None:
+    """Goal: a backlog has a limit, and other services stay available. Method: room for two runs; a
+    third is refused until one is killed, but another service and a repeated request are not.
+    """
+
+    async def main(world: World) -> None:
+        gate, world.queued_runs_max = Gate(world), 2
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        _, killed, kept = [await gate.send(worker, name) for name in ("A0", "A1", "A2")]
+        with pytest.raises(RpcFailure, match="too many calls of A wait") as refused:
+            await gate.send(worker, "A3")
+        assert refused.value.code is RpcCode.OVERLOADED
+        await submit(worker, kept, wait=False)
+        await worker.ask(ControlInvocation(P0, killed.id, Control.KILL))
+        await gate.send(worker, "A4")
+        await gate.send(worker, "B0")
+        gate.open.set()
+        await gate.until_begun(4)
+        assert gate.begun == ["A0", "A2", "B0", "A4"]
+
+    run(main, options=ONE_AT_A_TIME)
+
+
+def test_a_new_leader_does_not_repeat_a_run_that_has_just_ended(monkeypatch) -> None:
+    """Goal: a call runs once, however long the leader needs to read its backlog. Method: it reads
+    the table only when a run has ended whose end is not in the log yet.
+    """
+    begin, may_begin = invoker.Invoker.begin, asyncio.Event()
+
+    async def late_begin(self: invoker.Invoker) -> None:
+        await may_begin.wait()
+        await begin(self)
+
+    monkeypatch.setattr(invoker.Invoker, "begin", late_begin)
+
+    async def main(world: World) -> None:
+        gate = Gate(world)
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        call = await gate.send(worker, "A0")
+        world.logs.held.set(True)
+        gate.open.set()
+        await becomes(worker, call.id, "ready")
+        assert running(worker.manager.stores()[P0]) == [call.id]
+        may_begin.set()
+        await asyncio.sleep(1)
+        assert gate.begun == ["A0"]
+
+    run(main)
+
+
+def raises_once(monkeypatch, owner: type, name: str, error: Exception) -> None:
+    original = getattr(owner, name)
+
+    def broken(*_: object) -> None:
+        monkeypatch.setattr(owner, name, original)
+        raise error
+
+    monkeypatch.setattr(owner, name, broken)
+
+
+def test_an_internal_error_fails_only_the_attempt(monkeypatch) -> None:
+    """Goal: the invocation is retried, and operators see why. Method: an attempt raises once."""
+    raises_once(monkeypatch, Attempt, "_open", KeyError("a bug"))
+
+    async def main(world: World) -> None:
+        gate = Gate(world)
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        call = await gate.send(worker, "A0")
+        await gate.until_begun(1)
+        assert "internal error (KeyError)" in str(await column(worker, call.id, "last_failure"))
+        gate.open.set()
+        assert (await ended(worker, call.id)).outcome == Success(b"done")
+
+    run(main)
+
+
+def test_a_run_that_fails_is_found_by_the_next_term(monkeypatch) -> None:
+    """Goal: a leader does not continue without one of its runs. Method: a run cannot read once."""
+    raises_once(monkeypatch, InvocationRun, "_record", StoreError("a bad moment"))
+
+    async def main(world: World) -> None:
+        gate = Gate(world)
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        await gate.send(worker, "A0")
+        await asyncio.sleep(1)
+        await world.elect(worker)
+        await gate.until_begun(1)
+
+    run(main)

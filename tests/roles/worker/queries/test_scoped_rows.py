@@ -1,0 +1,126 @@
+"""The rows of objects in scopes: separate for the state machine, and all found by queries."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.commands.calls import resolve
+from restate_node.protocol.partition.invocation_index import InvocationIndex
+from restate_node.protocol.partition.invocation_table import Stage
+from restate_node.protocol.partition.scoped_keys import SCOPED_KEY
+from restate_node.roles.http_ingress.submission import known_id
+from restate_node.roles.worker.invoker.commands import CommandRefused, checked_scope
+from restate_node.roles.worker.queries.introspection import read_rows
+from restate_node.types import wal
+from restate_node.types.data_format import Format
+from restate_node.types.execution.invocations import Invocation, RawInvocationId, raw_id
+from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.journal_commands import Attach, IdempotentTarget, WorkflowTarget
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.invocations import Reading, ReadRows
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.wire.wal import LARGE_BYTES, encode_record
+from tests.protocol.partition.ledger import (
+    DAY_MS,
+    Ledger,
+    Rows,
+    exclusive,
+    service,
+    set_state,
+    workflow,
+)
+from tests.roles.worker.queries.listed_rows import P, view_of
+
+SCOPES = (None, "k", "s")
+"""One has the name of the key, and so the same partition key as the unscoped object."""
+
+
+def call(ledger: Ledger, scope: str | None, key: str = "k") -> RawInvocationId:
+    invocation = raw_id(partition_key_of_key(key, scope), ledger.made)
+    return ledger.call(replace(exclusive(key), scope=scope), invocation=invocation)
+
+
+def column(ledger: Ledger, table: str, name: str, **filters: Any) -> list[Any]:
+    """Read with one row for each page, and sort."""
+    store: Any = Rows(dict(ledger.rows.rows))
+    index = InvocationIndex(store, Lsn(1))
+    while not index.is_built:
+        change = index.build(store, 64, Lsn(1))
+        store.write(change.mutations)
+        index.written(change)
+    view, found = view_of(store, index, Random(0)), list[Any]()
+    after: bytes | None = b""
+    while after is not None:
+        page = read_rows(view, ReadRows(P, table, after, rows_max=1, columns=(name,), **filters))
+        found += [value for [value] in page.rows]
+        after = page.after
+    return sorted(found, key=str)
+
+
+def test_locks_and_patches_belong_to_a_scope() -> None:
+    """Goal: only calls and patches of the same object wait. Method: hold the key in each scope."""
+    ledger = Ledger()
+    holders = {scope: call(ledger, scope) for scope in SCOPES}
+    assert {ledger.stage(holder) for holder in holders.values()} == {Stage.INVOKED}
+    patch = wal.PatchStateInTurn("Counter", "k", {"x": b"1"}, scope="k")
+    ledger.write(partition_key_of_key("k", "k"), patch)
+    ledger.finish(holders[None])
+    assert column(ledger, "sys_inbox", "scope", key="k") == ["k"]
+    ledger.finish(holders["k"])
+    assert column(ledger, "state", "scope") == ["k"]
+
+
+def test_a_key_is_found_in_all_scopes() -> None:
+    """Goal: each row comes once, and none outlives its invocation. Method: two keys in each scope;
+    read by key, by scope and by both, before and after the retention.
+    """
+    ledger = Ledger()
+    for invocation in [call(ledger, scope, key) for scope in SCOPES for key in "kl"]:
+        ledger.report(invocation, set_state("x", b"1"))
+        ledger.finish(invocation)
+    status = "sys_invocation_status"
+    for table in ("state", status):
+        assert column(ledger, table, "scope", key="k") == list(SCOPES)
+        assert column(ledger, table, "scope", service="Counter", key="k") == list(SCOPES)
+        assert "s" in column(ledger, table, "scope", service="Counter", key="k", scope="s")
+    assert column(ledger, status, "target_service_key", scope="s") == ["k", "l"]
+    assert len(column(ledger, status, "id", reading=Reading.ONE_OF_EACH_KEY)) == 6
+    ledger.now_ms += 2 * DAY_MS
+    ledger.fire_due()
+    assert not any(key.startswith(SCOPED_KEY) for key in ledger.rows.rows)
+
+
+@pytest.mark.parametrize("scope", SCOPES)
+def test_handlers_attach_to_what_clients_call(scope: str | None) -> None:
+    """Goal: both compute the same id. Method: each kind of target."""
+    for target, other in [
+        (workflow(), WorkflowTarget("Flow", "k", scope)),
+        (service(), IdempotentTarget("Greeter", None, "greet", "once", scope)),
+        (exclusive(), IdempotentTarget("Counter", "k", "add", "once", scope)),
+    ]:
+        assert resolve(other) == known_id(replace(target, scope=scope), "once")
+
+
+def test_handlers_wait_for_the_upgrade() -> None:
+    """Goal: a replica of 0.1.0 never meets a scope. Method: attach with both formats."""
+    attach = Attach(WorkflowTarget("Flow", "k", "s"), 1, wait=True)
+    assert checked_scope(attach, Format.SECOND) == "s"
+    with pytest.raises(CommandRefused, match="upgraded"):
+        checked_scope(attach, Format.FIRST)
+
+
+@pytest.mark.parametrize(("scope", "written"), [(None, Format.FIRST), ("s", Format.SECOND)])
+def test_only_scoped_records_have_the_new_format(scope: str | None, written: Format) -> None:
+    """Goal: 0.1.0 stops at a scope, and reads the rest. Method: calls and a handler's report."""
+    invocation, target = raw_id(1, 1), replace(service(), scope=scope)
+    entry = wal.ProposedEntry(MessageType.CALL_COMMAND, b"", is_scoped=scope is not None)
+    for command in (
+        wal.Invoke(Invocation(invocation, target, b"")),
+        wal.Invoke(Invocation(invocation, target, bytes(LARGE_BYTES + 1))),
+        wal.AttemptProgress(invocation, 1, (entry,)),
+    ):
+        assert encode_record(wal.Envelope(None, 1, command), Format.SECOND)[0] == written
