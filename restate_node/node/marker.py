@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from restate_node import RESTATE_VERSION, __version__
-from restate_node.protocol.cluster_format import told_version
+from restate_node.protocol.cluster_format import binary_version_of
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Disk
 from restate_node.types.data_format import Format, objection
@@ -126,4 +126,4 @@ class MarkerOfMember:
 
 def binary_version() -> str:
     """The version that this node reports: its release and the formats that it understands."""
-    return told_version(__version__)
+    return binary_version_of(__version__)

@@ -5,8 +5,8 @@ must understand what one node writes. So each change of a format has a number he
 writes the new form only when all members know it:
 
     N1  0.2.0+format.2 ┐
-    N2  0.2.0+format.2 ├─▶ cluster_format() == 1: write what format 1 knows
-    N3  0.1.0          ┘   after the upgrade of N3: 2
+    N2  0.2.0+format.2 ├─▶ has(Feature.SCOPES) is false
+    N3  0.1.0          ┘   after the upgrade of N3 it is true
 
 Each node reports its highest format in its binary version, as build metadata of a semantic version.
 It writes that version to the nodes configuration at each start, so the version is also known of
@@ -15,10 +15,10 @@ whole object, and drop fields that they do not know.
 
 To change a format:
 
-  1. Add a number to `types.data_format.Format`, unless the last one is not released yet. Never
-     remove one: logs and snapshots keep old forms.
+  1. Add a `types.data_format.Feature`, and a `Format` for it if the last one is released. Never
+     remove one: logs and snapshots keep old forms. A new command names its format in `since`.
   2. Read both forms, always.
-  3. Write the new form if `cluster_format` has reached that number. Until then write the old form,
+  3. Write the new form if the cluster `has` the feature. Until then write the old form,
      or reject the request with an error after which clients retry.
 
 These contain their format, so that a release that does not know it stops and changes nothing:
@@ -41,12 +41,13 @@ it, at the same LSN everywhere.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
-from restate_node.types.data_format import HIGHEST_FORMAT, Format, format_of
+from restate_node.types.data_format import HIGHEST_FORMAT, Feature, Format, format_of
 from restate_node.types.nodes import NodesConfiguration
 
 
-def told_version(release: str) -> str:
+def binary_version_of(release: str) -> str:
     """The binary version of a node of this release, with its format."""
     separator = "." if "+" in release else "+"
     return f"{release}{separator}format.{int(HIGHEST_FORMAT)}"
@@ -54,20 +55,39 @@ def told_version(release: str) -> str:
 
 def cluster_format(nodes: NodesConfiguration) -> int:
     """The highest format that all members understand, those that are down included."""
-    told = [format_of(node.binary_version) for node in nodes.members()]
-    return min(told, default=int(Format.FIRST))
+    known = [format_of(node.binary_version) for node in nodes.members()]
+    return min(known, default=int(Format.FIRST))
 
 
-class FormatNow:
-    """`cluster_format` of the newest configuration, cheap enough to call for each record."""
+class ClusterFormat:
+    """The format that all members understand at the moment. By default the highest one."""
+
+    def __init__(self, number: Callable[[], int] = lambda: HIGHEST_FORMAT) -> None:
+        self._number = number
+
+    def __call__(self) -> int:
+        return self._number()
+
+    def has(self, feature: Feature) -> bool:
+        """Whether nodes may write the feature."""
+        return self() >= feature.since
+
+
+class FormatNow(ClusterFormat):
+    """`cluster_format` of the newest configuration, cheap enough to ask for each record."""
 
     def __init__(self, nodes: Callable[[], NodesConfiguration]) -> None:
+        super().__init__(self._of_newest)
         self._nodes = nodes
         self._asked: NodesConfiguration | None = None
         self._format = int(Format.FIRST)
 
-    def __call__(self) -> int:
+    def _of_newest(self) -> int:
         nodes = self._nodes()
         if nodes is not self._asked:
             self._asked, self._format = nodes, cluster_format(nodes)
         return self._format
+
+
+ALL_FEATURES: Final = ClusterFormat()
+"""A cluster whose members all run this release."""

@@ -10,7 +10,7 @@ that finds a newer format stops with that message and changes nothing.
 from __future__ import annotations
 
 import re
-from enum import IntEnum
+from enum import Enum, IntEnum, unique
 from typing import Final
 
 
@@ -20,21 +20,34 @@ class Format(IntEnum):
     FIRST = 1
     """Release 0.1.0, and data without a format."""
     SECOND = 2
-    """State patches wait in inboxes (`wal.PatchStateInTurn`). Frames and records may be larger than
-    32 MiB, up to `types.log.records.RECORD_BYTES_MAX`. `AttachInvocation.random_seed`. Large
-    results lie beside the rows of their invocations (`protocol.partition.large_results`), and
-    values above 1 MiB come in pieces (`types.execution.large_values`). Calls have scopes and limit
-    keys (`types.execution.scopes`). Invocations have a place in a trace
-    (`types.execution.trace_context`). Rules and queues of flow control (`protocol.partition.flow`).
-    Schedules (`types.execution.schedules`). Producers ingest batches, which may wait in backlogs
-    (`protocol.partition.backlog_table`).
-    """
+    """Release 0.2.0."""
+    THIRD = 3
+    """Release 0.3.0."""
+
+
+@unique
+class Feature(Enum):
+    """What a format has added. A node writes it only when all members know that format."""
+
+    LARGE_RECORDS = Format.SECOND, "records and frames above 32 MiB (`types.log.records`)"
+    LARGE_RESULTS = Format.SECOND, "results in rows of their own (`partition.large_results`)"
+    PIECES = Format.SECOND, "values above 1 MiB in pieces (`types.execution.large_values`)"
+    ATTACH_BY_SEED = Format.SECOND, "`AttachInvocation.random_seed`"
+    QUEUED_PATCHES = Format.SECOND, "state patches that wait in inboxes (`wal.PatchStateInTurn`)"
+    SCOPES = Format.SECOND, "scopes and limit keys (`types.execution.scopes`)"
+    FLOW_CONTROL = Format.SECOND, "rules and queues (`protocol.partition.flow`)"
+    SCHEDULES = Format.SECOND, "schedules (`types.execution.schedules`)"
+    INGESTION = Format.SECOND, "producers and their backlogs (`protocol.partition.backlog_table`)"
+    TRACES = Format.SECOND, "the place of an invocation in a trace"
+
+    def __init__(self, since: Format, _description: str) -> None:
+        self.since = since
 
 
 HIGHEST_FORMAT: Final = max(Format)
 """The highest format that this release supports."""
 
-_TOLD: Final = re.compile(r"[+.]format\.([0-9]{1,9})(?:\.|$)")
+_IN_VERSION: Final = re.compile(r"[+.]format\.([0-9]{1,9})(?:\.|$)")
 
 
 class NewerFormat(Exception):
@@ -45,8 +58,8 @@ class NewerFormat(Exception):
 
 def format_of(binary_version: str | None) -> int:
     """The highest format that a node with that binary version understands."""
-    told = _TOLD.search(binary_version or "")
-    return int(told[1]) if told else int(Format.FIRST)
+    found = _IN_VERSION.search(binary_version or "")
+    return int(found[1]) if found else int(Format.FIRST)
 
 
 def objection(written: int, release: str | None = None) -> str | None:

@@ -21,10 +21,11 @@ with a default, and belong to a new format (`types.data_format`).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 import msgspec
 
+from restate_node.types.data_format import Feature, Format
 from restate_node.types.execution.invocations import (
     Failure,
     Invocation,
@@ -82,6 +83,9 @@ class AnnouncedReplicas(msgspec.Struct, frozen=True, array_like=True):
 class Whole(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A type that rejects unknown fields: replicas that ignored one would differ."""
 
+    since: ClassVar[Format] = Format.FIRST
+    """The format that introduced a command. Its records have at least that format."""
+
 
 class AnnounceLeader(Whole, frozen=True, tag="announce-leader"):
     """The node leads the partition from here on. This is the first record of every leader."""
@@ -107,9 +111,10 @@ class PatchState(Whole, frozen=True, tag="patch-state"):
 
 class PatchStateInTurn(PatchState, frozen=True, tag="patch-state-in-turn"):
     """The same, but after the invocation that holds the key and all that wait for it. The version
-    is compared at that time. Since format 2 (`protocol.cluster_format`).
+    is compared at that time.
     """
 
+    since = Feature.QUEUED_PATCHES.since
     scope: str | None = None
 
 
@@ -139,26 +144,27 @@ class SendingRun(msgspec.Struct, frozen=True, array_like=True, tag="run"):
 class KeepPiece(Whole, frozen=True, tag="piece"):
     """Keep a piece of a large value. Pieces come in order, and then a record that refers to them:
     the report of a run, the message of a partition with this number, or the request of a client
-    (None). Since format 2 (`protocol.cluster_format`).
+    (None).
     """
 
+    since = Feature.PIECES.since
     piece: Piece
     sender: SendingRun | PartitionProducer | None = None
 
 
 class Ingest(Whole, frozen=True, tag="ingest"):
-    """Calls of a producer, by rising offset. With `defer` they wait in its backlog. Since
-    format 2.
-    """
+    """Calls of a producer, by rising offset. With `defer` they wait in its backlog."""
 
+    since = Feature.INGESTION.since
     producer: bytes
     calls: tuple[OffsetCall, ...]
     defer: bool
 
 
 class DrainBacklog(Whole, frozen=True, tag="drain-backlog"):
-    """Start the oldest calls in the backlog of a producer. Since format 2."""
+    """Start the oldest calls in the backlog of a producer."""
 
+    since = Feature.INGESTION.since
     producer: bytes
 
 
@@ -255,9 +261,10 @@ class Notify(Whole, frozen=True, tag="notify"):
 
 class NotifyInPieces(Whole, frozen=True, tag="notify-in-pieces"):
     """Send a signal whose value a client has sent before, in pieces. The caller with the `ticket`
-    learns whether they were all there. Since format 2.
+    learns whether they were all there.
     """
 
+    since = Feature.PIECES.since
     notify: Notify
     pieces: int
     ticket: bytes
@@ -311,16 +318,18 @@ class Operate(Whole, frozen=True, tag="operate"):
 
 class ChangeRules(Whole, frozen=True, tag="change-rules"):
     """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
-    that version of the rule book. Since format 2.
+    that version of the rule book.
     """
 
+    since = Feature.FLOW_CONTROL.since
     changes: tuple[tuple[str, Limits | None], ...]
     version: int | None = None
 
 
 class PauseQueue(Whole, frozen=True, tag="pause-queue"):
-    """Pause or resume a queue of flow control. Since format 2."""
+    """Pause or resume a queue of flow control."""
 
+    since = Feature.FLOW_CONTROL.since
     queue: bytes
     is_paused: bool
 
@@ -337,12 +346,13 @@ class TruncateOutbox(Whole, frozen=True, tag="truncate-outbox"):
     up_to: int
 
 
-# ---------------------------------------------------------------- schedules, since format 2
+# ---------------------------------------------------------------- schedules
 
 
 class ChangeSchedule(Whole, frozen=True, tag="change-schedule"):
     """An operator's request. `ticket` identifies the caller that gets the result."""
 
+    since = Feature.SCHEDULES.since
     ticket: int
     name: str
     change: Change
@@ -353,6 +363,7 @@ class AdvanceSchedule(Whole, frozen=True, tag="advance-schedule"):
     and has looked up the handler: replicas may have different time zone data and schemas.
     """
 
+    since = Feature.SCHEDULES.since
     timer: bytes
     run_ms: int | None
     next: Moment | None

@@ -17,27 +17,18 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from restate_node.types.data_format import Format, objection
+from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.decoding import is_newer
 from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.wal import (
     PRODUCER_ID_BYTES,
-    AdvanceSchedule,
     AttemptProgress,
     BackingOff,
-    ChangeRules,
-    ChangeSchedule,
     Command,
     Dedup,
-    DrainBacklog,
     Envelope,
-    Ingest,
     IngressProducer,
     Invoke,
-    KeepPiece,
-    NotifyInPieces,
-    PatchStateInTurn,
-    PauseQueue,
     SelfProposal,
     Unreadable,
     UpdateDurability,
@@ -49,23 +40,11 @@ Release 0.1.0 can read smaller ones, so most clusters can go back to it.
 """
 TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Command))
 
-_NEW_COMMANDS: Final = (
-    PatchStateInTurn,
-    KeepPiece,
-    NotifyInPieces,
-    Ingest,
-    DrainBacklog,
-    ChangeSchedule,
-    AdvanceSchedule,
-    ChangeRules,
-    PauseQueue,
-)
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
 _FORMATS: Final = frozenset(map(int, Format))
-_FIRST: Final = bytes((Format.FIRST,))
-_SECOND: Final = bytes((Format.SECOND,))
+_PREFIXES: Final = {number: bytes((number,)) for number in Format}
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Envelope)
 
@@ -74,21 +53,27 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
     """The record to append. All members of the cluster know the format `known`."""
     assert 0 <= envelope.partition_key <= _KEY_MAX, "a partition key has 64 bits"
     command, payload = envelope.command, _encoder.encode(envelope)
+    needed = _lowest_format(command)
     is_large_report = len(payload) > LARGE_BYTES and isinstance(command, AttemptProgress)
-    is_second = _is_new(command) or (is_large_report and known >= Format.SECOND)
-    return (_SECOND if is_second else _FIRST) + payload
+    if is_large_report and known >= Feature.LARGE_RESULTS.since:
+        needed = max(needed, Feature.LARGE_RESULTS.since)
+    return _PREFIXES[needed] + payload
 
 
-def _is_new(command: Command) -> bool:
-    """Whether the command needs a format above 1."""
+def _lowest_format(command: Command) -> Format:
+    """The format that introduced the command, or the newest feature that it contains."""
     if type(command) is Invoke:
-        return command.invocation.pieces > 0 or command.invocation.target.scope is not None
-    if type(command) is AttemptProgress:
+        if command.invocation.pieces > 0:
+            return Feature.PIECES.since
+        if command.invocation.target.scope is not None:
+            return Feature.SCOPES.since
+    elif type(command) is AttemptProgress:
+        if type(command.end) is BackingOff:
+            return Feature.FLOW_CONTROL.since
         for entry in command.entries:
             if entry.is_scoped:
-                return True
-        return type(command.end) is BackingOff
-    return isinstance(command, _NEW_COMMANDS)
+                return Feature.SCOPES.since
+    return command.since
 
 
 def format_of_record(record: bytes | memoryview) -> int:

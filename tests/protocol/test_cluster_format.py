@@ -6,8 +6,8 @@ import pytest
 
 from restate_node.node.marker import binary_version
 from restate_node.protocol.cluster_format import (
+    binary_version_of,
     cluster_format,
-    told_version,
 )
 from restate_node.types.data_format import HIGHEST_FORMAT, format_of
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
@@ -36,7 +36,7 @@ def test_what_a_version_tells(binary_version: str | None, expected: int) -> None
 def test_a_node_tells_its_own() -> None:
     """Goal: a node announces its supported format. Method: with and without build metadata."""
     assert format_of(binary_version()) == HIGHEST_FORMAT
-    assert format_of(told_version("0.2.0+g12ab")) == HIGHEST_FORMAT
+    assert format_of(binary_version_of("0.2.0+g12ab")) == HIGHEST_FORMAT
 
 
 def configuration(*versions: str | None) -> NodesConfiguration:

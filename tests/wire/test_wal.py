@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import get_args
+
 import msgspec
 import pytest
 from hypothesis import given
@@ -144,3 +146,18 @@ def test_a_damaged_record_never_raises(data: some.DataObject) -> None:
     record = bytearray(encode_record(envelope))
     record[data.draw(some.integers(0, len(record) - 1))] = data.draw(some.integers(0, 255))
     assert isinstance(decode_record(bytes(record)), Envelope | Unreadable)
+
+
+RELEASED_COMMANDS = {
+    Format.FIRST: "announce-leader patch-state update-partition-durability invoke attempt notify "
+    "respond attach terminate operate timer truncate-outbox",
+    Format.SECOND: "patch-state-in-turn piece notify-in-pieces ingest drain-backlog "
+    "change-schedule advance-schedule change-rules pause-queue",
+}
+
+
+@pytest.mark.parametrize("released", RELEASED_COMMANDS)
+def test_released_formats_get_no_new_commands(released: Format) -> None:
+    """Goal: a new command names its format. Method: compare all commands with those of releases."""
+    tags = {kind.__struct_config__.tag for kind in get_args(Command) if kind.since == released}
+    assert tags == set(RELEASED_COMMANDS[released].split())

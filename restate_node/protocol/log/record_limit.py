@@ -9,10 +9,10 @@ Checked where the ingress accepts requests, and by `roles.worker.leader.term` fo
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
-from restate_node.types.data_format import HIGHEST_FORMAT, Format
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
+from restate_node.types.data_format import Feature
 from restate_node.types.log.records import RECORD_BYTES_MAX, RECORD_BYTES_MAX_AT_FIRST
 
 
@@ -31,12 +31,12 @@ class RecordLimit:
     """The limit of one node. Nodes with different configured limits can share a log."""
 
     configured_bytes: int = RECORD_BYTES_MAX_AT_FIRST
-    cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
+    cluster_format: ClusterFormat = ALL_FEATURES
 
     @property
     def bytes_max(self) -> int:
         """The current maximum size of a record."""
-        is_upgraded = self.cluster_format() >= Format.SECOND
+        is_upgraded = self.cluster_format.has(Feature.LARGE_RECORDS)
         taken = RECORD_BYTES_MAX if is_upgraded else RECORD_BYTES_MAX_AT_FIRST
         return min(self.configured_bytes, taken)
 

@@ -17,10 +17,12 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.cluster_format import cluster_format
+from restate_node.protocol.cluster_format import (
+    FormatNow,
+)
 from restate_node.protocol.rule_book import DeleteRule, PutRule, delete_rules, put_rules
 from restate_node.runtime.ports import Clock
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.rules import PauseQueue, Rule, RuleBook, RulesSynced, SyncRules
 from restate_node.types.messages.processors import Proposed
@@ -45,6 +47,7 @@ class FlowControl:
     ) -> None:
         self._rules = rules
         self._metadata = metadata
+        self._cluster_format = FormatNow(lambda: metadata.nodes.value)
         self._calls = calls
         self._clock = clock
 
@@ -79,7 +82,7 @@ class FlowControl:
             logger.warning("new rules not applied yet", partition=partition.id, version=version)
 
     def _check_format(self) -> None:
-        if cluster_format(self._metadata.nodes.value) < Format.SECOND:
+        if not self._cluster_format.has(Feature.FLOW_CONTROL):
             raise NotUpgraded(
                 "flow control is not available until all nodes of the cluster are upgraded"
             )

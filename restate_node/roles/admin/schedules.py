@@ -7,17 +7,17 @@ request that names no schedule, so such a request does not prevent a return to f
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
 from zoneinfo import ZoneInfo
 
 from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.schedules.definition import Handlers, creation_of, view_of, view_of_run
 from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.runtime.ports import Clock
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.schedule_documents import (
     NewSchedule,
     SchedulePage,
@@ -69,7 +69,7 @@ class ScheduleControl:
 
     calls: PartitionCalls
     handlers: Handlers
-    cluster_format: Callable[[], int]
+    cluster_format: ClusterFormat
     clock: Clock
     rng: random.Random
 
@@ -79,7 +79,7 @@ class ScheduleControl:
             creation = creation_of(new, self.handlers, ZoneInfo, self.clock.unix_ms())
         except InvalidSchedule as error:
             raise ScheduleRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
-        if self.cluster_format() < Format.SECOND:
+        if not self.cluster_format.has(Feature.SCHEDULES):
             text = "schedules are available when all nodes of the cluster are upgraded"
             raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, text)
         if no_room := self.calls.no_room(SCHEDULES_KEY):
@@ -130,7 +130,7 @@ class ScheduleControl:
         raise _refusal(ChangeStatus.NOT_FOUND, name)
 
     async def _read(self, first: str, rows_max: int) -> ScheduleRecords:
-        if self.cluster_format() < Format.SECOND:
+        if not self.cluster_format.has(Feature.SCHEDULES):
             return ScheduleRecords([], None)
         return await self.calls.call(
             SCHEDULES_KEY,

@@ -17,7 +17,7 @@ from restate_node.cluster.partition_calls import (
 )
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import FormatNow
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.scopes import NOT_UPGRADED
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import PatchState, Proposed
@@ -42,7 +42,7 @@ class StatePatcher:
         scope: str | None = None,
     ) -> Lsn:
         """The LSN at which it is committed. Raises Unanswered, OutcomeUnknown."""
-        if scope is not None and self._cluster_format() < Format.SECOND:
+        if scope is not None and not self._cluster_format.has(Feature.SCOPES):
             raise Unanswered(NOT_UPGRADED)
         proposed = await self._calls.call(
             partition_key_of_key(key, scope),

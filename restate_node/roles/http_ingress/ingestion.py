@@ -23,6 +23,7 @@ import structlog
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.ingestion.calls import SHOWN_CHARACTERS_MAX, CallFactory
 from restate_node.protocol.ingestion.stream import IngestionStream
 from restate_node.roles.http_ingress.grpc_call import GrpcCall
@@ -31,7 +32,7 @@ from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.messages.grpc_status import StatusCode
@@ -67,7 +68,7 @@ class IngestionContext:
     memory: MemoryBudget
     clock: Clock
     rng: Random
-    cluster_format: Callable[[], int]
+    cluster_format: ClusterFormat
     message_bytes_max: Callable[[], int]
     no_room: Callable[[], str | None]
     """Why this node accepts no new work, or None."""
@@ -104,7 +105,7 @@ class IngestionService:
             return StatusCode.UNIMPLEMENTED, f"the only gRPC method on this port is {PATH}"
         if options.disable:
             return StatusCode.UNIMPLEMENTED, "ingress.ingestion-api.disable is set on this node"
-        if self._context.cluster_format() < Format.SECOND:
+        if not self._context.cluster_format.has(Feature.INGESTION):
             text = "ingestion is not available until all nodes of the cluster are upgraded"
             return StatusCode.UNAVAILABLE, text
         if self._streams >= options.streams_max:

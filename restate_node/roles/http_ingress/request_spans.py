@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
 from msgspec.structs import replace
 
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.runtime.tracing import Attributes, Span, Step, Tracer, enter_trace
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Invocation
 from restate_node.types.execution.trace_context import InvocationTrace, parse_span_context
 
@@ -20,11 +20,11 @@ class RequestSpans:
 
     tracer: Tracer
     rng: Random
-    cluster_format: Callable[[], int]
+    cluster_format: ClusterFormat
 
     def traced(self, call: Invocation, client: tuple[str, int] | None) -> Invocation:
         """Export the span, and return the call with its place in the trace."""
-        if self.tracer.is_paused or self.cluster_format() < Format.SECOND:
+        if self.tracer.is_paused or not self.cluster_format.has(Feature.TRACES):
             return call
         parent = parse_span_context({header.name: header.value for header in call.headers})
         own, at_ms = enter_trace(self.tracer, parent, self.rng.getrandbits(128)), call.created_at_ms

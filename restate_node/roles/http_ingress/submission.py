@@ -12,18 +12,19 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Final, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.sticky_keys import StickyKeys
 from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.piece_window import PieceWindow
 from restate_node.runtime.ports import Clock
-from restate_node.types.data_format import HIGHEST_FORMAT, Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Header,
     Invocation,
@@ -98,7 +99,7 @@ class InvocationClient:
         calls: PartitionCalls,
         clock: Clock,
         rng: random.Random,
-        cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT,
+        cluster_format: ClusterFormat = ALL_FEATURES,
         concurrency_limit: int = 1,
     ) -> None:
         """`concurrency_limit` is the number of invocations that a partition runs at a time."""
@@ -136,12 +137,12 @@ class InvocationClient:
     @property
     def has_scopes(self) -> bool:
         """Whether all nodes know scopes. An older node would run a call without its scope."""
-        return self._cluster_format() >= Format.SECOND
+        return self._cluster_format.has(Feature.SCOPES)
 
     @property
     def piece_bytes(self) -> int:
         """Arguments above this size are sent in pieces. Format 1 does not know pieces."""
-        return INLINE_BYTES_MAX if self._cluster_format() >= Format.SECOND else RECORD_BYTES_MAX
+        return INLINE_BYTES_MAX if self._cluster_format.has(Feature.PIECES) else RECORD_BYTES_MAX
 
     async def send_argument(self, invocation: Invocation, rest: PieceReader) -> Invocation:
         """Send the argument in pieces; the invocation has its beginning. Returns the invocation to
@@ -232,7 +233,9 @@ class InvocationClient:
         """Submit an invocation and wait for its outcome. The caller reads a result in pieces with
         `read_result`. Raises Unanswered.
         """
-        if len(invocation.argument) <= SMALL_BYTES or self._cluster_format() < Format.SECOND:
+        if len(invocation.argument) <= SMALL_BYTES or not self._cluster_format.has(
+            Feature.ATTACH_BY_SEED
+        ):
             return self._submit(invocation, wait=True)
         return self._send_and_attach(invocation, memory)
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.drain_pace import DrainPace
@@ -18,7 +19,6 @@ from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.turn_budget import TurnBudget
 from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -74,7 +74,7 @@ class WorkerContext:
     """None: no repository is configured."""
     neighbours: Neighbours | None = None
     """None: this worker trims no logs."""
-    cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
+    cluster_format: ClusterFormat = ALL_FEATURES
     """The highest format that all members understand, as `protocol.cluster_format` decides."""
     record_limit: RecordLimit = field(default_factory=RecordLimit)
     disk_is_full: Callable[[], bool] = lambda: False

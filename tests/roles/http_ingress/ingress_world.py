@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from restate_node.cluster.partition_calls import CallPatience, PartitionCalls
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.runtime.asgi_extensions import WHOLE_BODY
@@ -175,7 +176,7 @@ class Bench:
         )
         self.calls.start(host.tasks)
         client = InvocationClient(
-            self.calls, self.world.clock, random.Random(1), lambda: self.format
+            self.calls, self.world.clock, random.Random(1), ClusterFormat(lambda: self.format)
         )
         self.memory = MemoryBudget(BODY_BYTES_MAX)
         self.ingress = Ingress(

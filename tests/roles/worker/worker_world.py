@@ -13,6 +13,7 @@ import msgspec
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable, UnknownLog
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.fabric.router import Router
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.log.read_cursor import Gap, RecordRun
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.partition import tables
@@ -336,8 +337,10 @@ class Worker:
             self._services(),
             self._repository(),
             Neighbours(self._ask_neighbour, lambda: len(self.world.workers)),
-            lambda: self.world.cluster_format,
-            RecordLimit(self.world.record_bytes_max, lambda: self.world.cluster_format),
+            ClusterFormat(lambda: self.world.cluster_format),
+            RecordLimit(
+                self.world.record_bytes_max, ClusterFormat(lambda: self.world.cluster_format)
+            ),
         )
         self.manager = PartitionManager(context, self.router, self.world.table)
         self.manager.start()

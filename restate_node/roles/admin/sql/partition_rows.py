@@ -16,12 +16,14 @@ from msgspec.structs import replace
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.cluster_format import cluster_format
+from restate_node.protocol.cluster_format import (
+    FormatNow,
+)
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan, RowsUnavailable
 from restate_node.runtime.memory_budget import MemoryBudget
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.introspection import FLOW_TABLES, PARTITION_TABLES, SqlTable
 from restate_node.types.messages.fabric import RpcFailure
@@ -46,6 +48,7 @@ class PartitionRows:
         page_deadline_s: float = PAGE_DEADLINE_S,
     ) -> None:
         self._metadata = metadata
+        self._cluster_format = FormatNow(lambda: metadata.nodes.value)
         self._liveness = liveness
         self._fabric = fabric
         self._large_rows = large_rows
@@ -55,7 +58,7 @@ class PartitionRows:
         partitions = self._metadata.partition_table.value
         if not partitions.partitions:
             raise RowsUnavailable("the cluster is not provisioned yet")
-        if table.name in FLOW_TABLES and cluster_format(self._metadata.nodes.value) < Format.SECOND:
+        if table.name in FLOW_TABLES and not self._cluster_format.has(Feature.FLOW_CONTROL):
             return KnownRows([])
         memory = self._large_rows.share()
         return open_scan(self.page, table, restriction, partitions, memory, self.bounds)

@@ -295,7 +295,7 @@ class Attempt:
         if entry.kind not in WITH_TARGET:
             return ProposedEntry(entry.kind, entry.payload)
         meaning = self._context.services.journal.meaning(entry)
-        scope = checked_scope(meaning, self._context.services.cluster_format())
+        scope = checked_scope(meaning, self._context.services.cluster_format)
         callee = None
         if isinstance(meaning, Call):
             schema, defaults = self._context.services.schema.value, self._context.services.defaults

@@ -18,7 +18,7 @@ from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Attributes, Span, SpanEvent
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import AttemptFailure, MalformedMessage
 from restate_node.types.execution.journal import CompletionId, Entry, MessageType, is_command
 from restate_node.types.execution.trace_context import InvocationTrace, hex_id
@@ -63,7 +63,7 @@ class AttemptSpan:
         if isinstance(progress.end, Suspended):
             self._note(f"{_LIFECYCLE}suspended", {})
         self._span.is_ok = isinstance(progress.end, Completed)
-        if self._services.cluster_format() < Format.SECOND:
+        if not self._services.cluster_format.has(Feature.TRACES):
             return progress
         return replace(progress, entries=tuple(map(self._traced, progress.entries)))
 

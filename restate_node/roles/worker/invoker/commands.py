@@ -10,7 +10,8 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from restate_node.types.data_format import Format
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import raw_id
 from restate_node.types.execution.journal import MessageType
@@ -45,7 +46,7 @@ def check(kind: int, handler: ResolvedHandler) -> None:
         raise CommandRefused(text, ErrorCode.UNSUPPORTED_COMMAND)
 
 
-def checked_scope(meaning: Meaning, cluster_format: int) -> str | None:
+def checked_scope(meaning: Meaning, cluster_format: ClusterFormat) -> str | None:
     """The scope that a command names. Raises CommandRefused if it cannot be used."""
     match meaning:
         case Call():
@@ -58,7 +59,7 @@ def checked_scope(meaning: Meaning, cluster_format: int) -> str | None:
         parse_limit_key(limit_key, parse_scope(scope))
     except BadScope as bad:
         raise CommandRefused(str(bad), ErrorCode.BAD_SCOPE) from None
-    if scope is not None and cluster_format < Format.SECOND:
+    if scope is not None and not cluster_format.has(Feature.SCOPES):
         raise CommandRefused(NOT_UPGRADED, ErrorCode.UNSUPPORTED_COMMAND)
     return scope
 

@@ -11,6 +11,7 @@ from typing import Protocol
 
 import structlog
 
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.roles.worker.invoker.place import AttemptPlace, Places
@@ -24,7 +25,6 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.attempts import SessionBegin
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import Piece
@@ -49,7 +49,7 @@ class Services:
     slots: Slots = field(kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
-    cluster_format: Callable[[], int] = lambda: HIGHEST_FORMAT
+    cluster_format: ClusterFormat = ALL_FEATURES
 
 
 class RunContext:

@@ -64,7 +64,7 @@ from restate_node.roles.worker.queries.invocation_rows import View
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types import wal
-from restate_node.types.data_format import Format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Invocation,
     Outcome,
@@ -226,7 +226,7 @@ class LeaderWork:
     @property
     def takes_pieces(self) -> bool:
         """See `RunLog`."""
-        return self._context.cluster_format() >= Format.SECOND
+        return self._context.cluster_format.has(Feature.PIECES)
 
     async def write_piece(self, piece: Piece, run: wal.SendingRun) -> None:
         """See `RunLog`."""
@@ -366,7 +366,7 @@ class LeaderWork:
         the log but not applied yet may still take the key: this gap ends with the upgrade.
         """
         told = (request.service, request.key, request.new_state, request.expected_version)
-        if request.scope is not None or self._context.cluster_format() >= Format.SECOND:
+        if request.scope is not None or self._context.cluster_format.has(Feature.QUEUED_PATCHES):
             return wal.PatchStateInTurn(*told, request.scope)
         owner = StateOwner(partition_key_of_key(request.key), request.service, request.key)
         holder = read_lock(self._store, owner)

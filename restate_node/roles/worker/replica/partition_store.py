@@ -33,7 +33,7 @@ from restate_node.protocol.partition.tables import KIND_BYTES, Mutation
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
 from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreOptions
-from restate_node.types.data_format import Format, NewerFormat, objection
+from restate_node.types.data_format import Feature, NewerFormat, objection
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
 
@@ -174,7 +174,8 @@ class PartitionStore:
                 continue
             if key not in self._as_indexed:
                 self._as_indexed[key] = self.summaries.get(key)
-            if (row is None or len(row) > INLINE_BYTES_MAX) and self.format >= Format.SECOND:
+            is_large = row is None or len(row) > INLINE_BYTES_MAX
+            if is_large and self.format >= Feature.LARGE_RESULTS.since:
                 beside[key], beside[result_key(key)] = split(key, row) if row else (None, None)
         changes = transaction.changes | beside if beside else transaction.changes
         for start, end in transaction.cleared:

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit, RecordTooLarge
 from restate_node.roles.worker.invoker.attempt import (
     REPORT_BYTES_MAX,
@@ -45,7 +46,7 @@ def test_limits(configured: int, cluster_format: Format, size: int, expected: st
     """Goal: the configured limit counts, and less while an older release could not take it; only
     the second passes by itself. Method: a table.
     """
-    limit = RecordLimit(configured, lambda: cluster_format)
+    limit = RecordLimit(configured, ClusterFormat(lambda: cluster_format))
     if expected is None:
         limit.check(size)
         return

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import Stage
@@ -108,9 +109,9 @@ def test_handlers_attach_to_what_clients_call(scope: str | None) -> None:
 def test_handlers_wait_for_the_upgrade() -> None:
     """Goal: a replica of 0.1.0 never meets a scope. Method: attach with both formats."""
     attach = Attach(WorkflowTarget("Flow", "k", "s"), 1, wait=True)
-    assert checked_scope(attach, Format.SECOND) == "s"
+    assert checked_scope(attach, ALL_FEATURES) == "s"
     with pytest.raises(CommandRefused, match="upgraded"):
-        checked_scope(attach, Format.FIRST)
+        checked_scope(attach, ClusterFormat(lambda: Format.FIRST))
 
 
 @pytest.mark.parametrize(("scope", "written"), [(None, Format.FIRST), ("s", Format.SECOND)])
