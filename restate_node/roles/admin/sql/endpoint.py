@@ -2,7 +2,7 @@
 
     {"query": "select …"} ─▶ 200 and an Arrow IPC stream, or {"rows":[…]} if JSON is accepted
                              400 {"message": …}  the query is wrong
-                             415 {"message": …}  the request does not say that it is JSON
+                             415 {"message": …}  a web page does not say that it sends JSON
                              500 {"message": …}  it went wrong while it ran
                              501 {"message": …}  the SQL engine is not installed
                              503 {"message": …}  other queries use the places or the memory
@@ -44,7 +44,8 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
     """The endpoint, for a route that takes POST."""
 
     async def answer(request: Request) -> Response:
-        if not is_json(request.headers.get("content-type", "")):
+        is_page = "origin" in request.headers  # only browsers send it
+        if is_page and not is_json(request.headers.get("content-type", "")):
             return _refusal(415, "send the header content-type: application/json")
         try:
             body = await _body(request)

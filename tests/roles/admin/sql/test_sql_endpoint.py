@@ -27,6 +27,7 @@ async def ask(
     accept: str = "application/json",
     content_type: str = "application/json",
     leaves: asyncio.Event | None = None,
+    origin: str | None = None,
 ) -> tuple[int, str, bytes]:
     """Status, content type and body; the client leaves at that event."""
     application = Starlette(routes=[Route("/query", query_endpoint(engine), methods=["POST"])])
@@ -42,11 +43,12 @@ async def ask(
     async def send(message: dict[str, Any]) -> None:
         sent.append(message)
 
+    asked = {"content-type": content_type, "accept": accept, "origin": origin}
     scope = {
         "type": "http", "asgi": {"version": "3.0", "spec_version": "2.4"}, "http_version": "1.1",
         "method": "POST", "path": "/query", "raw_path": b"/query", "query_string": b"",
         "root_path": "", "scheme": "http", "server": ("test", 80), "client": ("test", 1),
-        "headers": [(b"content-type", content_type.encode()), (b"accept", accept.encode())],
+        "headers": [(name.encode(), value.encode()) for name, value in asked.items() if value],
     }  # fmt: skip
     await application(scope, receive, send)
     headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
@@ -76,10 +78,15 @@ async def test_a_client_that_leaves_before_the_answer_ends_its_query() -> None:
 
 
 @pytest.mark.parametrize("content_type", ["", "text/plain", "application/x-www-form-urlencoded"])
-async def test_web_pages_of_others_cannot_ask(content_type: str) -> None:
-    """Goal: a foreign web page cannot run queries. How: requests that need no CORS preflight."""
-    found = await ask(engine_of(CapturedRows()), query("select 1"), content_type=content_type)
+async def test_only_web_pages_must_declare_json(content_type: str) -> None:
+    """Goal: `curl -d` runs queries, and a foreign web page cannot. How: requests that need no CORS
+    preflight, with and without the header that browsers add.
+    """
+    engine, body = engine_of(CapturedRows()), query("select 1 as one")
+    found = await ask(engine, body, content_type=content_type, origin="http://page.test")
     assert found[0] == 415 and b"application/json" in found[2]
+    found = await ask(engine, body, content_type=content_type)
+    assert (found[0], found[2]) == (200, b'{"rows":[{"one":1}]}')
 
 
 @pytest.mark.parametrize("accept", ["application/json", "text/html, application/json;q=0.9"])
