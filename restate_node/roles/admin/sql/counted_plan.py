@@ -8,7 +8,8 @@
 Some queries only count, sum and compare the columns by which leaders count invocations. Their plan
 is rebuilt over a few counted rows, each of which represents many. The answer stays the same: only
 the aggregates change, and each of them either uses the count of a row or does not depend on it. All
-other queries keep their own plan.
+other queries keep their own plan. The caller, `session`, also keeps it if the query is volatile, or
+if anything here raises.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from datafusion.expr import Expr, SortExpr
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.datasets import ReadTable, TableDataset
-from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction
+from restate_node.roles.admin.sql.plans import kind_of, origin_of, scanned_tables
+from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.introspection import (
     COUNTED_COLUMNS,
     LISTED_TABLES,
@@ -42,7 +44,6 @@ _OLDEST: Final = re.compile(
     r"|first_value\((\w+\.)?id\) ORDER BY \[(\w+\.)?created_at ASC NULLS LAST\]"
 )
 """Aggregates that only need the oldest row of a group."""
-_SCAN: Final = re.compile(r"TableScan: (\w+)")
 _INDIFFERENT: Final = ("min(", "max(", "count(DISTINCT ", "first_value(")
 """Aggregates whose result does not depend on how often a row occurs."""
 
@@ -57,17 +58,14 @@ class _Need(NamedTuple):
 
 def counted_frame(plan: Any, new_context: Callable[[], Any], read: ReadTable) -> Any | None:
     """Rebuild the query over counted rows, not yet optimised. None if it needs more than these
-    rows, or if they are unavailable. A new context has no tables.
+    rows. Raises OnlyByKey if they are unavailable. A new context has no tables.
     """
     need = _need(plan)
     if need is None:
         return None
     table, columns, reading = need
     restriction = Restriction(columns=columns, reading=reading)
-    try:
-        rows = [row for rows in read(table, restriction) for row in rows]
-    except OnlyByKey:
-        return None
+    rows = [row for rows in read(table, restriction) for row in rows]
     numbers = pa.array([row[-1] for row in rows], pa.int64())
     batch = batch_of(table, rows, columns).append_column(NUMBER, numbers)
     context = new_context()
@@ -80,12 +78,12 @@ def _need(plan: Any) -> _Need | None:
     """None if the plan reads other columns, or is more than one aggregation of filtered rows."""
     text: str = plan.display_indent()
     source = _aggregated(plan)
-    tables = _SCAN.findall(text)
+    tables = scanned_tables(plan)
     if source is None or not tables or tables[0] not in LISTED_TABLES:
         return None
-    if _kind(source) == "Join":
+    if kind_of(source) == "Join":
         return _need_of_join(source, text, tables)
-    if _kind(source) != "TableScan" or len(tables) != 1:
+    if kind_of(source) != "TableScan" or len(tables) != 1:
         return None
     table, rest = LISTED_TABLES[tables[0]], _OLDEST.sub("", text)
     columns = frozenset(name for name in table.names if re.search(rf"\b{name}\b", rest))
@@ -99,53 +97,52 @@ def _need_of_join(join: Any, text: str, tables: list[str]) -> _Need | None:
     """Recognise the join of invocations and attempts that the web interface counts. Only
     invocations in the stage invoked have attempts, and the id serves to find them.
     """
-    node, left = join.to_variant(), join.inputs()[0]
+    node, (left, right) = join.to_variant(), join.inputs()
     status, state = SYS_INVOCATION_STATUS.name, SYS_INVOCATION_STATE.name
     if tables != [status, state] or str(node.join_type()) != "Left" or node.filter() is None:
         return None
-    if _kind(left) != "SubqueryAlias" or _kind(left.inputs()[0]) != "TableScan":
+    if kind_of(left) != "SubqueryAlias" or kind_of(left.inputs()[0]) != "TableScan":
         return None
-    name = left.to_variant().alias()
-    columns = frozenset(re.findall(rf"\b{name}\.(\w+)", text))
-    other = re.fullmatch(
-        rf"{name}\.id = \w+\.(\w+)|\w+\.(\w+) = {name}\.id", node.filter().canonical_name()
-    )
-    if other is None or len(re.findall(rf"\b{name}\.id\b", text)) != 1 or " AS id" in text:
+    name, condition = left.to_variant().alias(), node.filter().to_variant()
+    if node.filter().variant_name() != "BinaryExpr" or condition.op() != "=":
         return None
-    key = other[1] or other[2]
-    if key != "id" and f"{state}.id AS {key}" not in text:
+    sides = {side.canonical_name(): side for side in (condition.left(), condition.right())}
+    if sides.pop(f"{name}.id", None) is None:
         return None
-    if not columns <= COUNTED_COLUMNS | {"id"}:
+    if [origin_of(right, side.to_variant()) for side in sides.values()] != [(state, "id")]:
+        return None
+    used = re.findall(rf"\b{re.escape(name)}\.(\w+)", text)
+    columns = frozenset(used)
+    if used.count("id") != 1 or not columns <= COUNTED_COLUMNS | {"id"}:
         return None
     return _Need(SYS_INVOCATION_STATUS, columns, Reading.COUNTED_BUT_INVOKED)
 
 
 def _aggregated(plan: Any) -> Any | None:
     """The input of the only aggregation; None if counted rows cannot answer it."""
-    while _kind(plan) in _TOP:
-        if _kind(plan) == "Limit" and plan.to_variant().fetch() is None:
+    while kind_of(plan) in _TOP:
+        if kind_of(plan) == "Limit" and plan.to_variant().fetch() is None:
             return None
         plan = plan.inputs()[0]
-    if _kind(plan) != "Aggregate" or any(
-        _aggregate(plan.to_variant(), e) is None for e in plan.to_variant().aggregate_exprs()
-    ):
+    if kind_of(plan) != "Aggregate":
+        return None
+    node = plan.to_variant()
+    if any(group.variant_name() == "GroupingSet" for group in node.group_by_exprs()):
+        return None
+    if any(_aggregate(node, expression) is None for expression in node.aggregate_exprs()):
         return None
     plan = plan.inputs()[0]
-    while _kind(plan) in _BELOW:
+    while kind_of(plan) in _BELOW:
         plan = plan.inputs()[0]
     return plan
 
 
-def _kind(plan: Any) -> str:
-    return type(plan.to_variant()).__name__
-
-
 def _built(plan: Any, context: Any) -> Any:
     node = plan.to_variant()
-    if _kind(plan) == "TableScan":
+    if kind_of(plan) == "TableScan":
         return context.table(node.table_name())
     frame = _built(plan.inputs()[0], context)
-    match _kind(plan):
+    match kind_of(plan):
         case "Join":
             beside = _built(plan.inputs()[1], context)
             return frame.join_on(beside, Expr(node.filter()), how="left")
@@ -176,10 +173,10 @@ def _aggregation(frame: Any, node: Any) -> Any:
     groups = [Expr(group) for group in node.group_by_exprs()]
     named = {e.canonical_name(): _aggregate(node, e) for e in node.aggregate_exprs()}
     frame = frame.aggregate(groups, list(named.values()))
-    if groups:
-        return frame
-    for name in named:  # without rows a sum is null, but a count must be 0
-        if name.startswith("count("):
+    for name in named:
+        if name.startswith("sum(") and frame.schema().field(name).type != pa.int64():
+            raise TypeError("only for integers is a product the same as a repeated sum")
+        if name.startswith("count(") and not groups:  # without rows a sum is null, a count is 0
             count = functions.coalesce(_column(name), datafusion.lit(0))
             frame = frame.with_column(name, count)
     return frame

@@ -28,7 +28,7 @@ from restate_node.roles.admin.sql.arrow import RecordBatch, Schema, ds, pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of, schema_of
 from restate_node.roles.admin.sql.plan_shape import First
 from restate_node.roles.admin.sql.pushdown import restriction_of
-from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction
+from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction, unless_it_fails
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES, SqlTable
 from restate_node.types.messages.invocations import Reading
 
@@ -105,13 +105,17 @@ class TableScanner:
 
     def to_batches(self) -> Iterator[RecordBatch]:
         """The rows that pass, in the order of the source. Raises the exceptions of the source."""
-        restriction = restriction_of(self._table, self.dataset_schema, self._expression)
-        restriction = replace(restriction, columns=self._names)
-        try:
-            batches = self._fewer_rows(restriction)
-        except OnlyByKey:
-            batches = self._all_rows(restriction)
-        yield from batches
+        restriction = Restriction(columns=self._names)
+        with unless_it_fails():
+            proved = restriction_of(self._table, self.dataset_schema, self._expression)
+            restriction = replace(proved, columns=self._names)
+        yield from self._batches(restriction)
+
+    def _batches(self, restriction: Restriction) -> Iterable[RecordBatch]:
+        with unless_it_fails():
+            return self._fewer_rows(restriction)
+        self._dataset.is_whole = True
+        return self._all_rows(restriction)
 
     def _fewer_rows(self, restriction: Restriction) -> Iterable[RecordBatch]:
         """Raises OnlyByKey."""
@@ -124,7 +128,6 @@ class TableScanner:
         raise OnlyByKey
 
     def _all_rows(self, restriction: Restriction) -> Iterator[RecordBatch]:
-        self._dataset.is_whole = True
         for rows in self._read(self._table, restriction):
             found = pa.Table.from_batches([batch_of(self._table, rows, self._names)])
             yield from self._passing(found).select(self._columns).to_batches()
@@ -135,7 +138,7 @@ class TableScanner:
     # ------------------------------------------------------------ less than all
 
     def _first_rows(self, restriction: Restriction, first: First) -> list[RecordBatch]:
-        """At least the first rows that pass, and their ties if needed. Raises OnlyByKey."""
+        """The first rows that pass, and their ties if needed. Raises OnlyByKey."""
         names = self._names | {first.column}
         reading = _READINGS[first.column, first.newest_first]
         restriction = replace(
@@ -164,7 +167,10 @@ class TableScanner:
                 break
         else:
             self._dataset.is_whole = True
-        return found
+            return found
+        # Later rows may lack some of their ties, and a filter above the scan could reach them.
+        count = first.count + times[first.count :].count(times[first.count - 1])
+        return pa.Table.from_batches(found).slice(0, count).to_batches()
 
     def _one_of_each_key(self, restriction: Restriction) -> list[RecordBatch]:
         """Read unfinished invocations first, so that one that ends meanwhile is not missed. Raises

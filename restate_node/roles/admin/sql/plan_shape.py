@@ -9,7 +9,8 @@ If a scan cannot apply a filter itself, such as `target like 'Greeter/%'`, the p
 scan. Then the number of rows that the query needs is unknown, and `session` tries some numbers.
 
 DataFusion tells a scan its columns and its filter, but not that the query needs only some rows. If
-this module does not recognise a plan, the scan reads all rows.
+this module does not recognise a plan, the scan reads all rows. So do several scans of one table,
+because they cannot be told apart.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from restate_node.roles.admin.sql.plans import kind_of, origin_of, scanned_tables
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
 
 FIRST_MAX: Final = 10_000
@@ -44,16 +46,14 @@ class First:
 
 def first_rows(plan: Any) -> dict[str, First]:
     """What the optimised plan of a query needs, by table."""
-    text: str = plan.display_indent()
+    scanned = scanned_tables(plan)
     found: dict[str, First] = {}
     for at, sort in enumerate(_sorts(plan)):
         count, (key, *further) = sort.get_fetch_val(), sort.sort_exprs()
         if count is None or count > FIRST_MAX or key.expr().variant_name() != "Column":
             continue
-        table, column = _source(sort.input()[0], key.expr().to_variant()) or ("", "")
-        if table not in LISTED_TABLES or column not in ORDERS:
-            continue
-        if text.count(f"TableScan: {table} ") != 1:
+        table, column = origin_of(sort.input()[0], key.expr().to_variant()) or ("", "")
+        if table not in LISTED_TABLES or column not in ORDERS or scanned.count(table) != 1:
             continue
         is_filtered = _is_filtered(sort.input()[0])
         if not is_filtered or (at == 0 and _ends_sorted(plan)):
@@ -67,17 +67,17 @@ def grouped_by_key(plan: Any) -> str | None:
     `restate services status` uses such a query to find the invocations that hold keys. Completed
     invocations have no retries, so the sum of retries stays correct, too.
     """
-    while type(plan.to_variant()).__name__ in ("Projection", "SubqueryAlias", "Sort"):
+    scanned = scanned_tables(plan)
+    while kind_of(plan) in ("Projection", "SubqueryAlias", "Sort"):
         plan = plan.inputs()[0]
-    node = plan.to_variant()
-    if type(node).__name__ != "Aggregate":
+    if kind_of(plan) != "Aggregate" or kind_of(plan.inputs()[0]) != "TableScan":
         return None
-    scan = plan.inputs()[0].to_variant()
-    if type(scan).__name__ != "TableScan" or scan.fetch() is not None:
-        return None
+    node, scan = plan.to_variant(), plan.inputs()[0].to_variant()
     table, known = scan.table_name(), _KEY | COUNTED_COLUMNS
-    groups = {group.canonical_name().rpartition(".")[2] for group in node.group_by_exprs()}
-    if table not in LISTED_TABLES or not _KEY <= groups <= known:
+    if table not in LISTED_TABLES or scanned.count(table) != 1 or scan.fetch() is not None:
+        return None
+    groups = {group.canonical_name().removeprefix(f"{table}.") for group in node.group_by_exprs()}
+    if not _KEY <= groups <= known:
         return None
     if not all(_ANY.fullmatch(e.canonical_name()) for e in node.aggregate_exprs()):
         return None
@@ -86,69 +86,19 @@ def grouped_by_key(plan: Any) -> str | None:
 
 
 def _is_filtered(plan: Any) -> bool:
-    return type(plan.to_variant()).__name__ == "Filter" or any(map(_is_filtered, plan.inputs()))
+    return kind_of(plan) == "Filter" or any(map(_is_filtered, plan.inputs()))
 
 
 def _ends_sorted(plan: Any) -> bool:
     """Whether the answer has as many rows as the first of `_sorts`."""
-    while type(plan.to_variant()).__name__ in ("Projection", "SubqueryAlias"):
+    while kind_of(plan) in ("Projection", "SubqueryAlias"):
         plan = plan.inputs()[0]
-    return type(plan.to_variant()).__name__ == "Sort"
+    return kind_of(plan) == "Sort"
 
 
 def _sorts(plan: Any) -> Iterator[Any]:
     """The sorts of the plan, outermost first."""
-    node = plan.to_variant()
-    if type(node).__name__ == "Sort":
-        yield node
+    if kind_of(plan) == "Sort":
+        yield plan.to_variant()
     for part in plan.inputs():
         yield from _sorts(part)
-
-
-def _source(plan: Any, column: Any) -> tuple[str, str] | None:
-    """The table and column behind a result column, if all rows of the table reach the result."""
-    node = plan.to_variant()
-    match type(node).__name__:
-        case "TableScan" if node.fetch() is None:
-            return node.table_name(), column.name()
-        case "SubqueryAlias" | "Filter":
-            return _source(plan.inputs()[0], column)
-        case "Projection":
-            former = _former(node, column.name())
-            return None if former is None else _source(plan.inputs()[0], former)
-        case "Join" if str(node.join_type()) == "Left":
-            left = plan.inputs()[0]
-            return _source(left, column) if _relation(left) == column.relation() else None
-        case _:
-            return None
-
-
-def _relation(plan: Any) -> str | None:
-    """What the columns of a plan are qualified with, if that is certain."""
-    node = plan.to_variant()
-    match type(node).__name__:
-        case "TableScan":
-            return node.table_name()
-        case "SubqueryAlias":
-            return node.alias()
-        case _:
-            return ""
-
-
-def _former(projection: Any, name: str) -> Any | None:
-    """The input column that a projection passes on under this name; None if it is computed."""
-    named = [e for e in projection.projections() if _name(e) == name]
-    if len(named) != 1 or named[0].variant_name() != "Column":
-        return None
-    return named[0].to_variant()
-
-
-def _name(expression: Any) -> str | None:
-    node = expression.to_variant()
-    match expression.variant_name():
-        case "Column":
-            return node.name()
-        case "Alias":
-            return node.alias()
-        case _:
-            return None

@@ -2,12 +2,21 @@
 
 It parses, plans and runs in the thread that calls it, and waits there for rows. Only reading is
 allowed; there are no files to read and none to spill to.
+
+    plain plan       each scan returns all rows, and DataFusion does the rest
+    shortcuts        a scan applies the filter, and reads only rows that may pass   `pushdown`
+                     a scan reads only the first rows, or one for each key          `plan_shape`
+                     leaders count                                                  `counted_plan`
+
+Invariant: a shortcut gives the answer of the plain plan. If it fails, the query runs without it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 import datafusion
@@ -19,7 +28,9 @@ from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused
 from restate_node.roles.admin.sql.json_calls import JsonQuery, json_query
 from restate_node.roles.admin.sql.json_functions import register
 from restate_node.roles.admin.sql.plan_shape import first_rows, grouped_by_key
-from restate_node.types.introspection import LISTED_TABLES, SqlTable
+from restate_node.roles.admin.sql.plans import has_misread_filter, is_volatile
+from restate_node.roles.admin.sql.sources import unless_it_fails
+from restate_node.types.introspection import SqlTable
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
 """The limit for one query. Sorts, joins and groups fail above it; scans need very little."""
@@ -29,6 +40,7 @@ MORE_ROWS: Final = 8
 """The factor by which the number of rows grows in the next try."""
 CATALOG: Final = "restate"
 SCHEMA: Final = "public"
+_DIALECT: Final = "datafusion.sql_parser.dialect"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +58,45 @@ def run_query(
     while the batches are taken may come wrapped in QueryFailed.
     """
     memory_bytes_max = min(MEMORY_BYTES_MAX, (process_bytes_max - PROGRAM_BYTES) // 2)
-    context, query = _context(memory_bytes_max), json_query(sql)
+    new_context = partial(_context, memory_bytes_max)
+    context, query = new_context(), json_query(sql)
     datasets = {table.name: TableDataset(table, read) for table in tables}
     for name, dataset in datasets.items():
         context.register_dataset(name, dataset)
     register(context, query.functions.items())
+    frame, counted = _parsed(context, query), None
+    with unless_it_fails():
+        optimized = frame.optimized_logical_plan()
+        if has_misread_filter(optimized):
+            context.remove_optimizer_rule("push_down_filter")
+            frame = _planned(context, query)
+        elif not is_volatile(optimized):
+            _narrow_scans(optimized, datasets)
+            counted = _counted(frame, new_context, read)
+    schema = frame.schema()
+    if query.functions:
+        titled = [column.with_name(query.title(column.name)) for column in schema]
+        schema = pa.schema(titled, schema.metadata)
+    batches = _executed(frame, datasets) if counted is None else counted
+    return QueryResult(schema, _named(batches, query, schema))
+
+
+def _parsed(context: Any, query: JsonQuery) -> Any:
+    """Plan the query. If it is not in PostgreSQL's dialect, switch the context to DataFusion's own,
+    which has `* EXCEPT (…)` and names in backticks. Raises QueryRefused.
+    """
+    try:
+        return _planned(context, query)
+    except QueryRefused as refused:
+        if refused.is_unreadable:
+            context.sql(f"set {_DIALECT} = 'generic'")
+            with suppress(QueryRefused):
+                return _planned(context, query)
+        raise
+
+
+def _planned(context: Any, query: JsonQuery) -> Any:
+    """Raises QueryRefused."""
     options = (
         datafusion.SQLOptions()
         .with_allow_ddl(False)
@@ -58,69 +104,63 @@ def run_query(
         .with_allow_statements(False)
     )
     try:
-        frame = context.sql_with_options(query.sql, options)
+        return context.sql_with_options(query.sql, options)
     except Exception as error:
         raise QueryRefused(query.title(_text(error))) from None
-    schema = frame.schema()
-    if query.functions:
-        titled = [column.with_name(query.title(column.name)) for column in schema]
-        schema = pa.schema(titled, schema.metadata)
-    return QueryResult(schema, _batches(_with_less(frame, datasets, read), datasets, query, schema))
 
 
-def _with_less(frame: Any, datasets: Mapping[str, TableDataset], read: ReadTable) -> Any:
-    """The same query, over fewer rows if those are enough."""
-    plan = frame.logical_plan()
-    text: str = plan.display_indent()
-    if not any(name in text for name in LISTED_TABLES):
-        return frame
-    counted = counted_frame(plan, _context, read)
-    if counted is not None and counted.schema().types == frame.schema().types:
-        return counted
-    optimized = frame.optimized_logical_plan()
-    for name, first in first_rows(optimized).items():
-        datasets[name].first = first
-    if (grouped := grouped_by_key(optimized)) is not None:
-        datasets[grouped].is_grouped_by_key = True
-    return frame
+def _narrow_scans(optimized: Any, datasets: Mapping[str, TableDataset]) -> None:
+    """Let the scans read fewer rows, if those are enough."""
+    with unless_it_fails():
+        for name, first in first_rows(optimized).items():
+            datasets[name].first = first
+        if (grouped := grouped_by_key(optimized)) is not None:
+            datasets[grouped].is_grouped_by_key = True
 
 
-def _executed(frame: Any, datasets: Mapping[str, TableDataset]) -> Iterable[Any]:
+def _counted(frame: Any, new_context: Callable[[], Any], read: ReadTable) -> list[Any] | None:
+    """The whole answer, if counted rows give it. It has at most as many rows as they."""
+    counted = counted_frame(frame.logical_plan(), new_context, read)
+    if counted is None or counted.schema().types != frame.schema().types:
+        return None
+    return counted.collect()
+
+
+def _executed(frame: Any, datasets: Mapping[str, TableDataset]) -> Iterator[RecordBatch]:
     """The batches. If the number of needed rows is unknown, read more until they suffice."""
-    filtered = [d for d in datasets.values() if d.first is not None and d.first.is_filtered]
-    if not filtered:
-        return frame.execute_stream()
-    [dataset] = filtered
-    first = dataset.first
-    assert first is not None, "it is filtered"
-    number, read = 0, first.count
-    batches: list[Any] = []
-    while number < first.count and not dataset.is_whole:
-        read *= MORE_ROWS
-        dataset.first = replace(first, count=read) if read <= READ_FOR_FIRST_MAX else None
-        batches = list(frame.execute_stream())
-        number = sum(batch.to_pyarrow().num_rows for batch in batches)
-    return batches
+    for dataset in datasets.values():
+        if (first := dataset.first) is None or not first.is_filtered:
+            continue
+        count = max(first.count, 1)
+        while (count := count * MORE_ROWS) <= READ_FOR_FIRST_MAX:
+            dataset.first = replace(first, count=count)
+            batches = frame.collect()
+            if dataset.is_whole or sum(batch.num_rows for batch in batches) >= first.count:
+                yield from batches
+                return
+        dataset.first = None
+    for batch in frame.execute_stream():
+        yield batch.to_pyarrow()
 
 
-def _batches(
-    frame: Any, datasets: Mapping[str, TableDataset], query: JsonQuery, schema: Schema
+def _named(
+    batches: Iterable[RecordBatch], query: JsonQuery, schema: Schema
 ) -> Iterator[RecordBatch]:
     try:
-        for batch in _executed(frame, datasets):
-            yield pa.RecordBatch.from_arrays(batch.to_pyarrow().columns, schema=schema)
+        for batch in batches:
+            yield pa.RecordBatch.from_arrays(batch.columns, schema=schema)
     except Exception as error:
         raise QueryFailed(query.title(_text(error))) from error
 
 
-def _context(memory_bytes_max: int = MEMORY_BYTES_MAX) -> Any:
+def _context(memory_bytes_max: int) -> Any:
     """Use one DataFusion partition: more would only add threads that wait for the same leaders."""
     configuration = (
         datafusion.SessionConfig()
         .with_information_schema(True)
         .with_default_catalog_and_schema(CATALOG, SCHEMA)
         .with_target_partitions(1)
-        .set("datafusion.sql_parser.dialect", "postgres")
+        .set(_DIALECT, "postgres")
     )
     runtime = (
         datafusion.RuntimeEnvBuilder()

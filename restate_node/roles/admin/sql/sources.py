@@ -9,7 +9,8 @@ meet it are dropped by the reader.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -64,6 +65,20 @@ class RowsUnavailable(Exception):
 
 class OnlyByKey(Exception):
     """The rows cannot be read as `Restriction.reading` says. Begin again, and read them by key."""
+
+
+@contextmanager
+def unless_it_fails() -> Generator[None]:
+    """Try a shortcut. If it raises, the caller continues after the block and does without it.
+
+    Only RowsUnavailable passes, because the longer way needs the same partitions.
+    """
+    try:
+        yield
+    except RowsUnavailable:
+        raise
+    except Exception:
+        return
 
 
 @dataclass(frozen=True, slots=True)

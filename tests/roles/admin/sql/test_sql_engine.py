@@ -82,6 +82,9 @@ ROWS = [STATE.row({"service_key": str(n), "value_length": n}) for n in range(10)
             [{"key": "b"}],
         ),
         ("select id from sys_vqueues", []),
+        ("select `key` from state where `key` = 'b'", [{"key": "b"}]),
+        ("select * except (b) from (select 1 a, 2 b)", [{"a": 1}]),
+        ("select * replace (3 as b) from (select 1 a, 2 b)", [{"a": 1, "b": 3}]),
     ],
 )
 async def test_sql_is_understood(sql: str, rows: list[dict[str, Any]]) -> None:

@@ -2,33 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from random import Random
 
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     Stage,
     write_invocation,
 )
-from restate_node.protocol.partition.tables import Mutation
-from restate_node.roles.admin.sql.partition_scans import open_scan
-from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan
 from restate_node.roles.worker.queries.introspection import read_rows
-from restate_node.roles.worker.queries.invocation_lists import read_bound
-from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.execution.invocations import Retention, raw_id
-from restate_node.types.introspection import LISTED_TABLES, Source, SqlTable
-from restate_node.types.log.offsets import Lsn
+from restate_node.types.introspection import LISTED_TABLES
 from restate_node.types.messages.invocations import Reading, ReadRows
-from restate_node.types.messages.invocations import Rows as Page
-from restate_node.types.partitions import PartitionTable
-from tests.protocol.partition.ledger import Rows
 from tests.roles.admin.sql.sql_world import engine_of, rows_of
-from tests.roles.worker.queries.listed_rows import TARGETS, P, some_record, view_of
+from tests.roles.worker.queries.listed_rows import TARGETS, Leaders, P, Tables, view_of
 
 AT = "1970-01-01 00:00:00.00"
 LISTS = [
@@ -67,6 +56,7 @@ LISTS = [
     f"select count(*) filter (where completion_result = 'failure') as n from T where"
     f" status = 'completed' and completed_at >= '{AT}4Z' and completed_at < '{AT}9Z'",
     "select id, modified_at as created_at from T order by created_at, id limit 4",
+    "select id, date_trunc('second', created_at) as created_at from T order by 2, id limit 4",
     "select target_service_name as s, target_service_key as k, status,"
     " first_value(target_service_ty) as ty, 0 as n from T"
     " where status != 'pending' and target_service_name in ('Counter', 'X')"
@@ -75,7 +65,7 @@ LISTS = [
     "select id from T where pinned_deployment_id = 'dp_2' and status = 'completed'"
     " order by created_at desc, id limit 2",
 ]
-SCANS = [sql for sql in LISTS if "as created_at" in sql]
+SCANS = [sql for sql in LISTS if "date_trunc" in sql]
 FREE = [sql for sql in LISTS if "order by id" in sql or "completed_at" in sql or "first_" in sql]
 """Their rows come in any order, so each leader reads them as it costs less."""
 BUCKET = """case when ss.status = 'inboxed' then 'pending'
@@ -107,57 +97,6 @@ JOINS = [
     "select count(1) as n from T ss left join (select id as other, in_flight from"
     " sys_invocation_state) sis on sis.other = ss.id where sis.in_flight is not true",
 ]
-
-
-class Tables(Rows):
-    """Rows with an index."""
-
-    def __init__(self, rng: Random, uuid: int, writes: int = 11) -> None:
-        super().__init__(scan_max=50)
-        self.index = InvocationIndex(self, Lsn(0))
-        for lsn in range(1, writes + 1):
-            ids = {rng.randrange(30) for _ in range(5)}
-            mutations = [write_invocation(raw_id(n, uuid), some_record(rng)) for n in sorted(ids)]
-            self.commit(mutations, lsn)
-
-    def commit(self, mutations: list[Mutation], lsn: int) -> None:
-        change = self.index.change(mutations, self.get, Lsn(lsn))
-        self.write([*mutations, *change.mutations])
-        self.index.written(change)
-
-    def scan_back(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
-        keys = sorted((key for key in self.rows if start <= key < end), reverse=True)
-        return [(key, self.rows[key]) for key in keys[: min(rows_max, 2)]]
-
-
-class Leaders:
-    """The source of the rows of some partitions, whose leaders have indexes or have none."""
-
-    def __init__(self, seed: int, indexed: int, writes: int = 11) -> None:
-        rng = Random(seed)
-        tables = [Tables(rng, uuid, writes) for uuid in range(3)]
-        self.views = [view_of(one, one.index, rng, uuid) for uuid, one in enumerate(tables)]
-        self.indexed = indexed
-        self.by_key = 0
-        """Pages that were read by key."""
-
-    def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
-        if table.source is not Source.PARTITIONS:
-            return KnownRows([])
-        partitions, memory = PartitionTable.equal_ranges(3), MemoryBudget(0).share()
-        return open_scan(self.page, table, restriction, partitions, memory, self.bounds)
-
-    async def bounds(self, reads: Sequence[ReadRows]) -> dict[int, int | None]:
-        """The second partition has none, as if its answer were lost."""
-        known = [read for read in reads if read.partition in set(range(self.indexed)) - {1}]
-        return {r.partition: read_bound(self.views[r.partition].index, r) for r in known}
-
-    async def page(self, request: ReadRows) -> Page:
-        if request.partition >= self.indexed:
-            request = replace(request, reading=Reading.BY_KEY)
-        page = read_rows(self.views[request.partition], request)
-        self.by_key += page.reading is Reading.BY_KEY and request.table in LISTED_TABLES
-        return page
 
 
 @pytest.mark.parametrize("sql", LISTS + COUNTS)

@@ -1,0 +1,116 @@
+"""The shortcuts of SQL give the answer of the plain plan."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import datafusion
+import pytest
+
+from restate_node.protocol.partition.invocation_table import (
+    InvocationRecord,
+    Stage,
+    write_invocation,
+)
+from restate_node.roles.admin.sql.arrow import pa
+from restate_node.roles.admin.sql.arrow_tables import batch_of
+from restate_node.roles.admin.sql.engine import QueryEngine
+from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.plans import VOLATILE_FUNCTIONS
+from restate_node.roles.admin.sql.sources import UNRESTRICTED
+from restate_node.types.execution.invocations import Retention, raw_id
+from restate_node.types.introspection import LISTED_TABLES, SYS_INVOCATION_STATE
+from tests.roles.admin.sql.sql_world import engine_of, rows_of, whole
+from tests.roles.worker.queries.generated_queries import some_query
+from tests.roles.worker.queries.listed_rows import TARGETS, Leaders
+
+
+async def answer_of(engine: QueryEngine, sql: str) -> list[dict[str, Any]]:
+    return pa.ipc.open_stream(await whole(engine, sql, ResultFormat.ARROW)).read_all().to_pylist()
+
+
+async def plain_context(leaders: Leaders) -> Any:
+    """DataFusion alone, over all rows in memory."""
+    context = datafusion.SessionContext(datafusion.SessionConfig().with_target_partitions(1))
+    for table in (*LISTED_TABLES.values(), SYS_INVOCATION_STATE):
+        scan, rows = leaders.open(table, UNRESTRICTED), list[list[Any]]()
+        while portion := await scan.next_rows():
+            rows += portion
+        context.register_record_batches(table.name, [[batch_of(table, rows, table.known)]])
+    return context
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 3))])
+async def test_generated_queries_answer_as_without_shortcuts(seed: int) -> None:
+    """Goal: no shortcut changes an answer, or fails a query. How: random queries over random
+    invocations with many equal times, answered by the engine and by DataFusion alone.
+    """
+    rng, leaders = Random(seed), Leaders(seed, indexed=3, writes=40, keys=300)
+    engine, plain = engine_of(leaders), await plain_context(leaders)
+    ids = plain.sql("select id from sys_invocation limit 9").to_pydict()["id"]
+    for _ in range(100 if seed < 2 else 1000):
+        sql = some_query(rng, ids).replace("$T", rng.choice(list(LISTED_TABLES)))
+        assert await answer_of(engine, sql) == plain.sql(sql).to_pylist(), sql
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select count(*) from T where pinned_service_protocol_version not in (1, 2, 3, 4)",
+        "select count(*) from T where (pinned_service_protocol_version in (1, 2, 3, 4)) is null",
+        "select id from T where target_service_name in (null, 'Counter') order by id",
+        "select id from T where status between 'paused' and 'paused' and status = 'ready'",
+        "select id from T where created_at > to_timestamp(0) and id = '2027-13-45 00:00:00.000Z'",
+        "select status, count(*) from T where status = '' group by rollup(status)",
+        "select status, count(*) from T group by 1 order by 1 limit 1 + 1",
+        "select sum(length(status)) from T",
+        "select arrow_typeof(sum(1::decimal(5, 1))) from T",
+        "select upper(status), avg(length(status)) from T group by 1 order by 1",
+        "select id, (select count(id) from public.T) from T order by created_at, id limit 2",
+        *(
+            f"select id from T where id like '%{letter}%' order by created_at, id limit 2"
+            for letter in "abcdefgh"
+        ),
+    ],
+)
+async def test_queries_at_the_edge_of_a_shortcut(sql: str) -> None:
+    """Goal: as above. How: a query for each way in which a shortcut can go wrong."""
+    leaders, sql = Leaders(0, indexed=3, writes=40, keys=300), sql.replace("T", "sys_invocation")
+    plain = await plain_context(leaders)
+    assert await answer_of(engine_of(leaders), sql) == plain.sql(sql).to_pylist()
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select count(*) as n from T where random() < 0.5",
+        "select count(*) as n from T where rand() < 0.5",
+        "select count(*) as n from T where uuid() < '8'",
+        "select count(*) filter (where random() < 0.5) as n from T",
+        "select sum(case when random() < 0.5 then 1 else 0 end) as n from T",
+        "select count(distinct random()) / 2 as n from T",
+        "select count(*) as n from T group by random() < 0.5",
+    ],
+)
+async def test_a_volatile_function_is_called_for_each_row(sql: str) -> None:
+    """Goal: a sample takes about half of the rows. How: one group of 200 rows in each partition;
+    the bounds are more than seven standard deviations away.
+    """
+    leaders = Leaders(0, indexed=3, writes=0)
+    record = InvocationRecord(Stage.PAUSED, TARGETS[0], 1, 1, 1, Retention())
+    for uuid, tables in enumerate(leaders.tables):
+        tables.commit([write_invocation(raw_id(n, uuid), record) for n in range(200)], 1)
+    rows = await rows_of(engine_of(leaders), sql.replace("T", "sys_invocation"))
+    assert 210 < rows[0]["n"] < 390
+
+
+def test_all_volatile_functions_are_known() -> None:
+    """Goal: a new one in DataFusion is noticed. How: its list of functions that are not
+    deterministic, without other names of `random`, and those that are constant within a query.
+    """
+    context = datafusion.SessionContext(datafusion.SessionConfig().with_information_schema(True))
+    sql = "select routine_name from information_schema.routines where not is_deterministic"
+    constant = {"now", "today", "current_date", "current_time", "current_timestamp"}
+    others = constant | {"rand", "range", "generate_series"}
+    assert set(context.sql(sql).to_pydict()["routine_name"]) - others == VOLATILE_FUNCTIONS
