@@ -47,8 +47,9 @@ from restate_node.roles.admin.controller.snapshot_requests import SnapshotReques
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
-from restate_node.roles.admin.sql.engine import QueryMemory
+from restate_node.roles.admin.sql.engine import QueryResources
 from restate_node.roles.admin.sql.engines import cluster_engine
+from restate_node.roles.admin.sql.query_process import QueryProcesses
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.repair import RepairedLogServer
@@ -109,7 +110,8 @@ class Node:
         self._was_provisioned = marker is not None and marker.is_provisioned
         self.shares = MemoryShares.of(ports.memory_bytes)
         self.memory = MemoryBudget(self.shares.payloads)
-        self.queries = QueryMemory(self.shares.query, self.shares.queries_max)
+        pool = QueryProcesses(ports.start_query_process) if ports.start_query_process else None
+        self.queries = QueryResources(self.tasks, pool, self.shares.query, self.shares.queries_max)
         self.cluster_format = FormatNow(lambda: self.cache.nodes.value)
         self.record_limit = RecordLimit(
             options.bifrost.record_size_limit_bytes, self.cluster_format
@@ -432,6 +434,8 @@ class Node:
         sources = ClusterSources(self.cache, membership, collector, self.client, self.fabric)
         self.cluster_sources = sources
         self.query_service = QueryService(cluster_engine(sources, self.queries))
+        if self.queries.processes is not None:
+            self.tasks.spawn(TaskKind.BACKGROUND, "query processes", self.queries.processes.run())
         collector.start(self.tasks)
         self.controller.start(self.tasks)
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, ObjectStore, Transport
-from restate_node.runtime.processes import Processes
+from restate_node.runtime.processes import Coprocess, Processes
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tracing import Tracer
 
@@ -32,6 +33,8 @@ class Ports:
     """None when no endpoint is configured."""
     processes: Processes | None = None
     """Starts ingress processes. None: the node has one process."""
+    start_query_process: Callable[[], Coprocess] | None = None
+    """None: this machine cannot run the SQL engine."""
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,6 +45,7 @@ from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.protocol.process_plan import ProcessPlan, plan_processes
 from restate_node.roles.admin.sql.engine import has_sql_packages
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
+from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.roles.log_server.start import CannotStart
 from restate_node.roles.metadata_server.service import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
@@ -59,7 +61,7 @@ from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.server import HttpServer
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.objects.store import open_objects
-from restate_node.runtime.real.processes import RealProcesses
+from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.services.transport import open_services
@@ -162,6 +164,7 @@ def _build(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> No
         meters,
         open_tracer(options),
         _processes(options, data_plane, plan),
+        partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES),
     )
     return Node(options, ports, str(directory))
 

@@ -1,7 +1,10 @@
 """Child processes, as seen by the main process of a node.
 
-A port with two implementations that pass one contract suite: `runtime.real.processes` and
-`runtime.simulated.processes`. Parent and child reach each other through their `Transport`.
+    ChildProcess    a part of the node: parent and child reach each other through their `Transport`
+    Coprocess       a program that computes for its parent, and has only a stream of bytes to it
+
+Each has two implementations that pass one contract suite, in `runtime.real.processes` and
+`runtime.simulated.processes`.
 
 Invariant: no child outlives its parent, however the parent ends.
 """
@@ -42,4 +45,31 @@ class Processes(Protocol):
         """Start a child, after its predecessor with this number has ended. All its random numbers
         come from `seed`. Raises OSError.
         """
+        ...
+
+
+class ProcessEnded(Exception):
+    """The coprocess has ended. Close it."""
+
+
+class Coprocess(Protocol):
+    """One process, and the stream to it. One task may send while another receives. After either
+    was cancelled, the position in the stream is unknown.
+    """
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process is running."""
+        ...
+
+    async def send(self, data: bytes) -> None:
+        """Write the bytes, and wait while the process does not read. Raises ProcessEnded."""
+        ...
+
+    async def receive(self, count: int) -> bytes:
+        """Read exactly so many bytes. Raises ProcessEnded."""
+        ...
+
+    async def close(self) -> None:
+        """Kill the process, and wait until its memory is free. Idempotent."""
         ...

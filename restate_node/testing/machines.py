@@ -12,7 +12,7 @@ to its tasks, so there a process can only be stopped.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any, Final, Protocol
@@ -21,6 +21,7 @@ from restate_node.node.config.resolution import resolve
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death, Incarnation
@@ -75,11 +76,13 @@ class OrdinaryProcesses:
 
 
 class Surroundings(Protocol):
-    """The clocks and services of the machines."""
+    """The clocks, services and programs of the machines."""
 
     def clock(self, host: str) -> Clock: ...
 
     def services(self, incarnation: Incarnation) -> ServiceTransport: ...
+
+    def query_program(self) -> Callable[[], Coprocess] | None: ...
 
 
 @dataclass(slots=True)
@@ -186,6 +189,7 @@ class Machines:
             disk=SimDisk(machine.medium, incarnation),
             rng=Random(self.streams.stream(f"node/{incarnation}").getrandbits(64)),
             services=self.surroundings.services(incarnation),
+            start_query_process=self.surroundings.query_program(),
         )
 
     # ------------------------------------------------------------ network

@@ -7,13 +7,18 @@ import.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from restate_node.node.http_ports import admin_server, main_ingress_server
 from restate_node.node.node import Node
+from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.real.clock import RealClock
+from restate_node.runtime.real.processes import RealCoprocess
 from restate_node.runtime.real.services.transport import open_services
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
@@ -51,6 +56,9 @@ class RealSurroundings:
     def services(self, incarnation: Incarnation) -> ServiceTransport:
         real = open_services(self.options, self.time)
         return MixedTransport(self.in_memory, self.in_memory.mount(incarnation), real)
+
+    def query_program(self) -> Callable[[], Coprocess]:
+        return partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES)
 
 
 class MixedTransport:

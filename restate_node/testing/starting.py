@@ -55,6 +55,9 @@ class VirtualSurroundings:
     def services(self, incarnation: Incarnation) -> ServiceTransport:
         return self.in_memory.mount(incarnation)
 
+    def query_program(self) -> None:
+        """There is none: without an admin port nobody can send SQL."""
+
 
 @asynccontextmanager
 async def cluster(

@@ -19,6 +19,7 @@ TASK_EXCEPTIONS = {
     "restate_node/runtime/real/threads.py": "a turn of a thread, which its caller waits for",
     "restate_node/runtime/real/rocksdb/store.py": "a thread for what blocks, and for close",
     "restate_node/runtime/simulated/loop.py": "the event loop itself",
+    "restate_node/runtime/simulated/processes.py": "a simulated coprocess, until it is closed",
     "restate_node/runtime/simulated/services.py": "a simulated service runs outside of all nodes",
     "restate_node/bifrost/reader.py": "two waits raced in one function that ends both",
     "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
@@ -39,6 +40,14 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
+}
+
+BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
+BESIDE_THE_LOOP_EXCEPTIONS = {
+    "restate_node/node/local_cluster.py": "a program for people: it starts nodes, and is none",
+    "restate_node/roles/admin/sql/query_child.py": "a program of its own, which has no loop",
+    "restate_node/runtime/telemetry.py": "it logs the exceptions of all threads",
+    "restate_node/sim/__main__.py": "it runs several simulations side by side",
 }
 
 OWNERS = {
@@ -111,6 +120,17 @@ def test_clock_and_dice_are_arguments() -> None:
     found = offences(AMBIENT, within_real=False)
     assert {path: where for path, where in found.items() if path not in AMBIENT_EXCEPTIONS} == {}
     assert sorted(AMBIENT_EXCEPTIONS.keys() - found.keys()) == [], "unused exceptions"
+
+
+def test_threads_and_processes_are_behind_ports() -> None:
+    """Goal: the loop owns all state of a node. How: imports outside of the real ports."""
+    found = {
+        source.path
+        for source in of_package()
+        for _, name in imported(source.tree)
+        if name.split(".")[0] in BESIDE_THE_LOOP and "/runtime/real/" not in source.path
+    }
+    assert found == BESIDE_THE_LOOP_EXCEPTIONS.keys()
 
 
 def test_libraries_stay_with_their_owners() -> None:

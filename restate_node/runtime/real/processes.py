@@ -1,6 +1,7 @@
-"""`Processes` of Linux. Each child is a new interpreter that runs one module.
+"""`Processes` and `Coprocess` of Linux. Each child is a new interpreter that runs one module.
 
-    standard input of the child:  its inheritance, then a `SocketChannel` in both directions
+    standard input of a child:      its inheritance, then a `SocketChannel` in both directions
+    standard input of a coprocess:  a stream socket, in both directions
 
 The settings travel there, because they contain secrets and other users can read command lines. A
 fork would start sooner, but the threads of RocksDB do not survive it.
@@ -8,16 +9,19 @@ fork would start sooner, but the threads of RocksDB do not survive it.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import pickle
 import socket
 import subprocess
 import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from structlog.contextvars import bind_contextvars, get_contextvars
 
+from restate_node.runtime.processes import ProcessEnded
 from restate_node.runtime.real.http.request_count import RequestCount, create_slots
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.socket_channel import SocketChannel, TakeClient
@@ -49,12 +53,7 @@ class RealProcesses:
         near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with near, far:
             near.send(pickle.dumps((self._settings, number, seed, self._slots, log_context)))
-            process = subprocess.Popen(
-                [sys.executable, "-P", "-m", self._module],
-                stdin=far.fileno(),
-                pass_fds=[self._slots],
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-            )
+            process = _interpreter(self._module, far, {}, [self._slots])
             channel = self.channels[number] = SocketChannel(socket.socket(fileno=near.detach()))
         child = _RealChild(number, process, channel, self._data_plane, self.requests)
         self._data_plane.add_neighbour(child.address, channel.connect)
@@ -121,3 +120,60 @@ class Inheritance:
         data_plane.add_neighbour(PARENT_ADDRESS, self.channel.connect)
         await self.channel.serve(data_plane, take_client)
         os._exit(1)
+
+
+class RealCoprocess:
+    """See `Coprocess`. The module MUST end its process when its standard input ends."""
+
+    def __init__(self, module: str, variables: Mapping[str, str]) -> None:
+        """Run `module` as `__main__`, with these further variables. Raises OSError."""
+        near, far = socket.socketpair()
+        with near, far:
+            self._process = _interpreter(module, far, variables, is_detached=True)
+            self._socket = socket.socket(fileno=near.detach())
+        self._socket.setblocking(False)
+
+    @property
+    def is_alive(self) -> bool:
+        return self._process.poll() is None
+
+    async def send(self, data: bytes) -> None:
+        try:
+            await asyncio.get_running_loop().sock_sendall(self._socket, data)
+        except OSError:
+            raise ProcessEnded from None
+
+    async def receive(self, count: int) -> bytes:
+        loop, parts = asyncio.get_running_loop(), list[bytes]()
+        while count:
+            try:
+                parts.append(await loop.sock_recv(self._socket, count))
+            except OSError:
+                raise ProcessEnded from None
+            if not parts[-1]:
+                raise ProcessEnded
+            count -= len(parts[-1])
+        return b"".join(parts)
+
+    async def close(self) -> None:
+        self._process.kill()
+        with self._socket:
+            await finish_in_thread(self._process.wait)
+
+
+def _interpreter(
+    module: str,
+    standard_input: socket.socket,
+    variables: Mapping[str, str],
+    files: Sequence[int] = (),
+    *,
+    is_detached: bool = False,
+) -> subprocess.Popen[bytes]:
+    """Start an interpreter with this one's modules. Ctrl-C does not reach a detached one."""
+    return subprocess.Popen(
+        [sys.executable, "-P", "-m", module],
+        stdin=standard_input.fileno(),
+        pass_fds=files,
+        env={**os.environ, **variables, "PYTHONPATH": os.pathsep.join(sys.path)},
+        start_new_session=is_detached,
+    )

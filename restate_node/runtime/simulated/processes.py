@@ -1,5 +1,7 @@
 """`Processes` of a simulated host. Each child is an incarnation of its own, so a fault can kill it
 alone. It has the host of its parent, so faults of the network strike both.
+
+A simulated `Coprocess` is a task of its parent.
 """
 
 from __future__ import annotations
@@ -9,12 +11,17 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeAlias
 
 from restate_node.runtime.ports import Transport
+from restate_node.runtime.processes import ProcessEnded
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 
 ChildProgram: TypeAlias = Callable[[Incarnation, Transport, int], Coroutine[Any, Any, None]]
 """Runs in the child. The last argument is the seed."""
+CoprocessProgram: TypeAlias = Callable[
+    [asyncio.StreamReader, Callable[[bytes], None]], Coroutine[Any, Any, None]
+]
+"""Runs in the coprocess. It reads from the first argument, and writes with the second."""
 
 
 class SimProcesses:
@@ -75,3 +82,31 @@ class _SimChild:
 
     def kill(self) -> None:
         self._loop.kill(self._incarnation)
+
+
+class SimCoprocess:
+    """See `Coprocess`."""
+
+    def __init__(self, program: CoprocessProgram) -> None:
+        self._input, self._output = asyncio.StreamReader(), asyncio.StreamReader()
+        self._task = asyncio.create_task(program(self._input, self._output.feed_data))
+        self._task.add_done_callback(lambda _: self._output.feed_eof())
+
+    @property
+    def is_alive(self) -> bool:
+        return not self._task.done()
+
+    async def send(self, data: bytes) -> None:
+        if not self.is_alive:
+            raise ProcessEnded
+        self._input.feed_data(data)
+
+    async def receive(self, count: int) -> bytes:
+        try:
+            return await self._output.readexactly(count)
+        except asyncio.IncompleteReadError:
+            raise ProcessEnded from None
+
+    async def close(self) -> None:
+        self._task.cancel()
+        await asyncio.wait([self._task])

@@ -1,4 +1,4 @@
-"""What real and simulated `Processes` have in common."""
+"""What real and simulated `Processes` and `Coprocess` have in common."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from random import Random
 import pytest
 
 from restate_node.runtime.ports import Swimlane, Unreachable
-from restate_node.runtime.real.processes import RealProcesses
+from restate_node.runtime.processes import ProcessEnded
+from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.simulated.loop import simulate
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.runtime.simulated.processes import SimProcesses
-from tests.runtime.contracts import seed_child
+from restate_node.runtime.simulated.processes import SimCoprocess, SimProcesses
+from tests.runtime.contracts import echo_child, seed_child
 
 
 def real(contract) -> None:
@@ -75,3 +76,25 @@ def test_children_end_alone_and_have_successors(run) -> None:
         await stop(sibling, siblings_inbox)
 
     run(contract)
+
+
+@pytest.mark.parametrize(
+    "start",
+    [lambda: RealCoprocess(echo_child.__name__, {}), lambda: SimCoprocess(echo_child.simulated)],
+    ids=["real", "simulated"],
+)
+async def test_a_coprocess_is_a_stream_until_it_ends(start) -> None:
+    """Goal: the whole life of a coprocess. Method: send more than a socket holds while the echo
+    comes back; then one process ends itself, and the other is closed.
+    """
+    ending, closed, data = start(), start(), Random(1).randbytes(2_000_000)
+    assert await asyncio.gather(ending.send(data), ending.receive(len(data))) == [None, data]
+    await ending.send(b".")
+    with pytest.raises(ProcessEnded):
+        await ending.receive(1)
+    assert closed.is_alive
+    for process in (ending, closed, closed):
+        await process.close()
+        assert not process.is_alive
+        with pytest.raises(ProcessEnded):
+            await process.send(b"?")

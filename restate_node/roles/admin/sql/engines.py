@@ -12,8 +12,9 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
-from restate_node.roles.admin.sql.engine import QueryEngine, QueryLimits, QueryMemory
+from restate_node.roles.admin.sql.engine import QueryEngine, QueryResources
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
+from restate_node.roles.admin.sql.query_run import QueryLimits
 from restate_node.roles.admin.sql.user_catalog import ReadRules, UserRows
 from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.execution.schema import Schema
@@ -25,17 +26,19 @@ def user_engine(
     liveness: Liveness,
     fabric: Fabric,
     registry: Callable[[], Schema],
-    memory: QueryMemory,
+    resources: QueryResources,
     limits: QueryLimits | None = None,
     rules: ReadRules | None = None,
 ) -> QueryEngine:
     """Queries about invocations, state and services; `registry`: what is registered now."""
-    rows = UserRows(PartitionRows(metadata, liveness, fabric, memory.large_rows), registry, rules)
-    return QueryEngine(USER_TABLES, rows, memory, limits)
+    rows = UserRows(
+        PartitionRows(metadata, liveness, fabric, resources.large_rows), registry, rules
+    )
+    return QueryEngine(USER_TABLES, rows, resources, limits)
 
 
 def cluster_engine(
-    sources: ClusterSources, memory: QueryMemory, limits: QueryLimits | None = None
+    sources: ClusterSources, resources: QueryResources, limits: QueryLimits | None = None
 ) -> QueryEngine:
     """Queries about nodes, logs and partitions."""
-    return QueryEngine(CLUSTER_TABLES, ClusterRows(sources), memory, limits)
+    return QueryEngine(CLUSTER_TABLES, ClusterRows(sources), resources, limits)

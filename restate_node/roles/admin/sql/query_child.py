@@ -5,6 +5,9 @@
 
 It runs one query at a time. The node ends the process if the client disconnects, because some joins
 compute for minutes and cannot be interrupted. The process ends with the node.
+
+Messages are pickled. Those to the node begin with their length, because its loop cannot wait inside
+`pickle.load`.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from queue import SimpleQueue
 from typing import Any, BinaryIO, Final, TypeAlias
 
@@ -28,6 +31,8 @@ from restate_node.types.introspection import SqlTable
 
 PIECE_BYTES_MAX: Final = 256 * 1024
 """The size of a chunk of the answer. The node holds only a few chunks, even if rows are large."""
+LENGTH_BYTES: Final = 4
+_OVER: Final = "the query is over"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,19 +81,21 @@ class _Child:
         self._receiving = receiving
         self._sending = sending
         self._lock = threading.Lock()
+        self._running: Query | None = None
         self._numbers = itertools.count()
         self._portions: dict[int, SimpleQueue[list[list[Any]] | Exception | None]] = {}
 
     def run(self) -> None:
-        """Serve until the node closes the pipe."""
-        with suppress(EOFError):
+        """Serve until the node closes the socket."""
+        with suppress(EOFError, OSError, pickle.UnpicklingError):
             while True:
                 match pickle.load(self._receiving):
                     case Query() as query:
+                        self._running = query
                         _limit_memory(query.process_bytes_max)
                         threading.Thread(target=self._answer, args=(query,), daemon=True).start()
-                    case Portion(scan, rows) if scan in self._portions:
-                        self._portions[scan].put(rows)
+                    case Portion(scan, rows) if portions := self._portions.get(scan):
+                        portions.put(rows)
                     case _:
                         pass  # rows of a scan that has ended
 
@@ -99,22 +106,24 @@ class _Child:
         error = None
         try:
             tables, bytes_max = _tables(query.tables), query.process_bytes_max
-            answer = run_query(query.sql, tables, self._read, bytes_max)
+            answer = run_query(query.sql, tables, partial(self._read, query), bytes_max)
             for chunk in encode(answer, query.form):
                 for start in range(0, len(chunk), PIECE_BYTES_MAX):
-                    self._send(chunk[start : start + PIECE_BYTES_MAX])
+                    self._send(query, chunk[start : start + PIECE_BYTES_MAX])
         except QueryError as known:
             error = known
         except Exception as unknown:
             error = QueryFailed(f"{type(unknown).__name__}: {unknown}")
-        self._send(QueryDone(error))
+        self._send(query, QueryDone(error))
 
-    def _read(self, table: SqlTable, restriction: Restriction) -> Iterator[list[list[Any]]]:
+    def _read(
+        self, query: Query, table: SqlTable, restriction: Restriction
+    ) -> Iterator[list[list[Any]]]:
         scan, portions = next(self._numbers), SimpleQueue[list[list[Any]] | Exception | None]()
         self._portions[scan] = portions
         try:
             while True:
-                self._send(RowsWanted(scan, table.name, restriction))
+                self._send(query, RowsWanted(scan, table.name, restriction))
                 rows = portions.get()
                 if isinstance(rows, Exception):
                     raise rows
@@ -124,9 +133,17 @@ class _Child:
         finally:
             del self._portions[scan]
 
-    def _send(self, message: ToNode) -> None:
+    def _send(self, query: Query, message: ToNode) -> None:
+        """Raises QueryFailed if the query is done: DataFusion's scans may outlive it."""
+        pickled = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
         with self._lock:
-            pickle.dump(message, self._sending, pickle.HIGHEST_PROTOCOL)
+            if query is not self._running:
+                raise QueryFailed(_OVER)
+            if isinstance(message, QueryDone):
+                self._running = None
+                for portions in list(self._portions.values()):
+                    portions.put(QueryFailed(_OVER))
+            self._sending.write(len(pickled).to_bytes(LENGTH_BYTES) + pickled)
             self._sending.flush()
 
 
@@ -145,8 +162,8 @@ def _limit_memory(bytes_max: int) -> None:
 
 
 def main() -> None:
-    """Talk with the node over standard input and output. Other output goes to the log."""
-    sending = os.fdopen(os.dup(1), "wb")
+    """Talk with the node over standard input, which is a socket. Output goes to the log."""
+    sending = os.fdopen(os.dup(0), "wb")
     os.dup2(2, 1)
     _Child(sys.stdin.buffer, sending).run()
     os._exit(0)  # a query may still be computing

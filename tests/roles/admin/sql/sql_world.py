@@ -5,12 +5,19 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from restate_node.protocol.memory_shares import QUERY_BYTES_USUAL
-from restate_node.roles.admin.sql.engine import QueryEngine, QueryLimits, QueryMemory
+from restate_node.roles.admin.sql.engine import QueryEngine, QueryResources
 from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.query_process import (
+    QUERY_PROGRAM,
+    QUERY_VARIABLES,
+    QueryProcesses,
+)
+from restate_node.roles.admin.sql.query_run import QueryLimits
 from restate_node.roles.admin.sql.sources import (
     KnownRows,
     Missing,
@@ -19,6 +26,8 @@ from restate_node.roles.admin.sql.sources import (
     RowScan,
     RowsUnavailable,
 )
+from restate_node.runtime.real.processes import RealCoprocess
+from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.introspection import USER_TABLES, Column, ColumnType, SqlTable
 from restate_node.types.messages.invocations import Reading
 
@@ -29,6 +38,8 @@ CAPTURED_ROWS: Mapping[str, list[dict[str, Any]]] = json.loads(
 """By table, as a Restate 1.7 node told them in JSON."""
 CAPTURED_QUERIES: list[dict[str, str]] = json.loads((HERE / "captured_queries.json").read_text())
 """What the `restate` command asked that node, with the command line that made it ask."""
+PROCESSES = QueryProcesses(partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES))
+"""For all tests, because a start takes a second. The processes end with pytest."""
 
 
 def stored(column: Column, told: Any) -> Any:
@@ -92,11 +103,11 @@ class Portions:
         """Nothing is held."""
 
 
-def memory_of(queries_max: int = 8) -> QueryMemory:
-    return QueryMemory(QUERY_BYTES_USUAL, queries_max)
+def memory_of(queries_max: int = 8) -> QueryResources:
+    return QueryResources(TaskCenter(), PROCESSES, QUERY_BYTES_USUAL, queries_max)
 
 
-def engine_of(source: Any, memory: QueryMemory | None = None, **limits: Any) -> QueryEngine:
+def engine_of(source: Any, memory: QueryResources | None = None, **limits: Any) -> QueryEngine:
     return QueryEngine(USER_TABLES, source, memory or memory_of(), QueryLimits(**limits))
 
 
