@@ -45,8 +45,8 @@ from restate_node.roles.metadata_server.control_plane import (
 )
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
 from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
+from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.ports import Disk
-from restate_node.runtime.real.asgi import AsgiApplication
 from restate_node.runtime.real.control_plane.handlers import (
     TIMEOUT_MS_DEFAULT,
     AnyHandler,

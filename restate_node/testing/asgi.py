@@ -13,19 +13,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeAlias
 from urllib.parse import unquote
 
+from restate_node.runtime.asgi import Message
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerGone, ServiceCall
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import Processes
 from restate_node.testing.sdk_clock import FrameShift, begin_attempt
 
-Message: TypeAlias = MutableMapping[str, Any]
-Receive: TypeAlias = Callable[[], Awaitable[Message]]
-Send: TypeAlias = Callable[[Message], Awaitable[None]]
 AsgiApplication: TypeAlias = Callable[[Any, Any, Any], Awaitable[Any]]
 """The application of any SDK: a callable with scope, receive and send."""
 

@@ -30,7 +30,7 @@ _HEAD: Final = struct.Struct(">?I")
 HEAD_BYTES: Final = _HEAD.size
 
 
-class RequestReader:
+class IngestionReader:
     """Decodes requests from bytes that arrive in pieces of any size."""
 
     def __init__(self, message_bytes_max: int) -> None:

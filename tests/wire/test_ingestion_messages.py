@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.types.messages.ingestion import Defaults, ErrorKind, Record, Start, StreamError
-from restate_node.wire.ingestion import RequestReader, frame
+from restate_node.wire.ingestion import IngestionReader, frame
 from restate_node.wire.pb.ingestion_pb2 import IngestionInvocation, IngestionRequest
 
 
@@ -16,7 +16,7 @@ def test_requests_arrive_in_any_pieces() -> None:
         IngestionRequest(defaults={"service": "S", "idempotency_key": "ignored"}),
         IngestionRequest(invocation={"offset": 3, "key": "", "delay_ms": 9, "payload": b"x"}),
     ]
-    reader, found = RequestReader(100), []
+    reader, found = IngestionReader(100), []
     for byte in b"".join(map(frame, sent)):
         reader.feed(bytes([byte]))
         found += iter(reader.next, None)
@@ -42,7 +42,7 @@ def test_records_have_the_fields_of_the_message() -> None:
 )
 def test_bad_messages(sent: str, kind: ErrorKind, text: str) -> None:
     """Goal: a clear error, as early as possible. How: a table of bytes."""
-    reader = RequestReader(100)
+    reader = IngestionReader(100)
     reader.feed(bytes.fromhex(sent))
     with pytest.raises(StreamError, match=text) as raised:
         reader.next()

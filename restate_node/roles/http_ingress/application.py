@@ -15,8 +15,8 @@ Invariants: each request gets exactly one response. The size of a body is limite
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, MutableMapping
-from typing import Any, Final, TypeAlias, assert_never
+from collections.abc import Callable
+from typing import Final, assert_never
 
 import structlog
 from msgspec.structs import replace
@@ -53,7 +53,7 @@ from restate_node.roles.http_ingress.paths import (
 )
 from restate_node.roles.http_ingress.request_metrics import RequestMetrics
 from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, Receive
+from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest
 from restate_node.roles.http_ingress.submission import (
     CallRequest,
     InvocationClient,
@@ -62,6 +62,7 @@ from restate_node.roles.http_ingress.submission import (
     workflow_target,
 )
 from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
+from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
@@ -93,8 +94,6 @@ from restate_node.wire.journal_codec import signal
 
 logger = structlog.get_logger(__name__)
 
-Scope: TypeAlias = MutableMapping[str, Any]
-Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 NOT_YET: Final = "the invocation exists but has not completed yet"
 REJECTED_CODE: Final = 500

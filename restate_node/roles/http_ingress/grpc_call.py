@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Final
 from urllib.parse import quote
 
-from restate_node.roles.http_ingress.requests import ClientLeft, Receive
+from restate_node.roles.http_ingress.requests import ClientLeft
+from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.tasks import task_group
 from restate_node.types.messages.grpc_status import StatusCode
-
-Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 SEND_TIMEOUT_S: Final = 60.0
 _CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 _HEADERS: Final = ((b"content-type", b"application/grpc"), (b"grpc-accept-encoding", b"identity"))
 
 
-def is_grpc(scope: Mapping[str, Any]) -> bool:
+def is_grpc(scope: Scope) -> bool:
     """Whether a request is a gRPC call."""
     return scope.get("http_version") == "2" and any(
         name == b"content-type" and value in _CONTENT_TYPES for name, value in scope["headers"]

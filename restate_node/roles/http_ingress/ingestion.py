@@ -46,7 +46,7 @@ from restate_node.types.messages.ingestion import (
 )
 from restate_node.types.options.ingress import IngestionOptions
 from restate_node.types.wal import PRODUCER_ID_BYTES
-from restate_node.wire.ingestion import PATH, RequestReader, encode_acknowledgement, encode_error
+from restate_node.wire.ingestion import PATH, IngestionReader, encode_acknowledgement, encode_error
 
 logger = structlog.get_logger(__name__)
 
@@ -123,7 +123,7 @@ class _Session:
         self._memory = memory
         bytes_max, schema, rng = context.message_bytes_max(), context.metadata.schema, context.rng
         factory = CallFactory(lambda: schema.value, context.handler_defaults, rng)
-        self._requests = RequestReader(bytes_max)
+        self._requests = IngestionReader(bytes_max)
         self._stream = IngestionStream(
             factory, rng.randbytes(PRODUCER_ID_BYTES), context.options.window_bytes_max, bytes_max
         )

@@ -6,20 +6,18 @@ It is created directly from the ASGI scope. Only reading the body waits.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Final
 from urllib.parse import parse_qsl
 
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
-from restate_node.runtime.asgi_extensions import WHOLE_BODY
+from restate_node.runtime.asgi import WHOLE_BODY, Receive, Scope
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.durations import parse_duration_ms
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.scopes import parse_limit_key
-
-Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 16 * 1024
 DELAY_MS_MAX: Final = 5_000 * 366 * 24 * 60 * 60 * 1000
@@ -58,7 +56,7 @@ class IngressRequest:
 
     __slots__ = ("_parameters", "_query", "_scope", "call", "headers", "method", "raw_path")
 
-    def __init__(self, scope: MutableMapping[str, Any]) -> None:
+    def __init__(self, scope: Scope) -> None:
         self._scope = scope
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()

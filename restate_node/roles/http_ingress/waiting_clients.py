@@ -16,7 +16,8 @@ from typing import Any, Final, TypeVar
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.http_ingress.answers import Refused
-from restate_node.roles.http_ingress.requests import ClientLeft, Receive
+from restate_node.roles.http_ingress.requests import ClientLeft
+from restate_node.runtime.asgi import Receive
 
 LISTEN_AFTER_S: Final = 0.5
 _RETRY_SOON: Final = (b"retry-after", b"1")

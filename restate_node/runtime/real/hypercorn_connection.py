@@ -40,8 +40,8 @@ from hypercorn.protocol.events import Event as StreamEvent
 from hypercorn.protocol.events import Request, Trailers
 from hypercorn.protocol.http_stream import HTTPStream
 
+from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.connection_places import ConnectionPlaces
-from restate_node.runtime.real.asgi import Receive, Scope, Send
 from restate_node.runtime.real.data_frames import DataFrameJoiner
 from restate_node.runtime.real.http.http1_requests import escape_beyond_ascii
 

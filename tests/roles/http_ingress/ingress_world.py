@@ -13,7 +13,7 @@ from restate_node.cluster.partition_calls import CallPatience, PartitionCalls
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.submission import InvocationClient
-from restate_node.runtime.asgi_extensions import WHOLE_BODY
+from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.data_format import HIGHEST_FORMAT

@@ -22,7 +22,6 @@ from urllib.parse import quote, urlencode
 import msgspec
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
-from starlette.types import ASGIApp, Receive, Scope, Send
 
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
@@ -34,6 +33,7 @@ from restate_node.roles.admin.rest.exchange import RequestRefused, answering, js
 from restate_node.roles.admin.rest.web_pages import HARMLESS_METHODS, PageRule
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.errors import QueryError
+from restate_node.runtime.asgi import AsgiApplication, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
 
 _ONLY_READS: Final = re.compile(r"(/v\d)?/query|/ui/api/(cluster|activity)")
@@ -53,8 +53,8 @@ class PageSources:
     cluster: ClusterSources
     activity: Activity
     clock: Clock
-    ingress: ASGIApp
-    admin_api: ASGIApp
+    ingress: AsgiApplication
+    admin_api: AsgiApplication
 
 
 class _State(msgspec.Struct):
@@ -74,7 +74,7 @@ class PageApplication:
             answer = await self._route(Request(scope, receive))
         await answer(scope, receive, send)
 
-    async def _route(self, request: Request) -> ASGIApp:
+    async def _route(self, request: Request) -> AsgiApplication:
         if (objection := self._objection(request)) is not None:
             return json_response(403, {"message": objection, "restate_code": None})
         match request.method, request.scope["path"]:

@@ -21,9 +21,9 @@ Everything that a client sends is bounded before it is read.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Final
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -55,13 +55,10 @@ from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
+from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.nodes import NodesConfiguration
-
-Scope: TypeAlias = MutableMapping[str, Any]
-Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
-Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 _VERSIONED: Final = re.compile(r"/v([1-9])(/.*|$)")
 

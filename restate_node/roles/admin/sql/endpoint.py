@@ -21,7 +21,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
-from starlette.types import Receive, Scope, Send
 
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import (
@@ -31,6 +30,7 @@ from restate_node.roles.admin.sql.errors import (
     TooManyQueries,
 )
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery
+from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.types.decoding import is_json, utf8_json
 
 QUERY_BYTES_MAX: Final = 1024 * 1024

@@ -24,7 +24,7 @@ from urllib.parse import quote
 
 import structlog
 
-from restate_node.runtime.real.asgi import Message, Receive, Send
+from restate_node.runtime.asgi import Message, Receive, Send
 from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
 from restate_node.types.messages.grpc_status import StatusCode

@@ -28,8 +28,8 @@ from dataclasses import dataclass, field
 from email.utils import formatdate
 from typing import Any, Final, cast
 
+from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer
 from restate_node.runtime.connection_places import ConnectionPlaces
-from restate_node.runtime.real.asgi import AsgiApplication, ErrorAnswer
 from restate_node.runtime.real.http.http1_exchange import Http1Exchange
 from restate_node.runtime.real.http.http1_requests import (
     END,

@@ -18,9 +18,15 @@ from typing import Any, Final, Protocol
 
 import structlog
 
-from restate_node.runtime.asgi_extensions import WHOLE_BODY
+from restate_node.runtime.asgi import (
+    WHOLE_BODY,
+    AsgiApplication,
+    ErrorAnswer,
+    Headers,
+    Message,
+    Scope,
+)
 from restate_node.runtime.memory_budget import SMALL_BYTES
-from restate_node.runtime.real.asgi import AsgiApplication, ErrorAnswer, Headers, Message, Scope
 from restate_node.runtime.real.http.http1_requests import RequestHead, parse_target
 
 logger = structlog.get_logger(__name__)

@@ -20,8 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from restate_node.runtime.connection_places import ConnectionPlaces
-from restate_node.runtime.real.asgi import (
+from restate_node.runtime.asgi import (
     AsgiApplication,
     ErrorAnswer,
     Message,
@@ -29,6 +28,7 @@ from restate_node.runtime.real.asgi import (
     Scope,
     Send,
 )
+from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.real.http.http1_connection import Http1Clients
 from restate_node.runtime.real.http.request_count import RequestCount
 from restate_node.runtime.real.hypercorn_connection import Patience

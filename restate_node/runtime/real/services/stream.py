@@ -11,6 +11,7 @@ Driven by `http1` and `http2`; `pool` hands out the streams.
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -114,7 +115,7 @@ class Peer:
         return detail if self.proxy is None else f"{detail} (HTTP proxy {self.proxy.authority})"
 
 
-class ServiceStream:
+class ServiceStream(ABC):
     """The receiving half of one exchange. Subclasses implement the sending half."""
 
     __slots__ = (
@@ -191,26 +192,28 @@ class ServiceStream:
         return self._chunks_bytes
 
     @property
-    def backlog_bytes(self) -> int:
-        raise AssertionError("of the subclass")
+    @abstractmethod
+    def backlog_bytes(self) -> int: ...
 
-    def send(self, data: bytes) -> None:
-        raise AssertionError("of the subclass")
+    @abstractmethod
+    def send(self, data: bytes) -> None: ...
 
-    def finish(self) -> None:
-        raise AssertionError("of the subclass")
+    @abstractmethod
+    def finish(self) -> None: ...
 
-    def release(self) -> None:
-        raise AssertionError("of the subclass")
+    @abstractmethod
+    def release(self) -> None: ...
 
-    def abort(self) -> None:
-        raise AssertionError("of the subclass")
+    @abstractmethod
+    def abort(self) -> None: ...
 
+    @abstractmethod
     def _must_wait(self) -> bool:
-        raise AssertionError("of the subclass")
+        """Whether the caller has to wait before it sends more."""
 
+    @abstractmethod
     def _taken(self, flow_bytes: int) -> None:
-        raise AssertionError("of the subclass")
+        """The caller has taken this much of the response, so the service may send more."""
 
     # ------------------------------------------------------------ for connections
 

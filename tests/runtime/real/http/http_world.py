@@ -12,7 +12,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, StreamEnded, StreamReset
 
-from restate_node.runtime.real.asgi import Headers
+from restate_node.runtime.asgi import Headers
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.runtime.asgi_extensions import WHOLE_BODY
+from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.memory_budget import SMALL_BYTES
 from restate_node.runtime.real.http.http1_connection import Http1Clients, Http1Connection

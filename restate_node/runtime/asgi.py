@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 Message: TypeAlias = MutableMapping[str, Any]
 Scope: TypeAlias = MutableMapping[str, Any]
@@ -14,3 +14,9 @@ AsgiApplication: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
 Headers: TypeAlias = Iterable[tuple[bytes, bytes]]
 ErrorAnswer: TypeAlias = Callable[[int, str], tuple[Headers, bytes]]
 """Returns headers and body for an error of the port, in the format of its clients."""
+
+WHOLE_BODY: Final = "restate.whole_body"
+"""Our server adds this key to a scope: the body of the request, if it is small and has arrived
+completely. An application that takes it from there needs no timeout. `receive` returns the same
+bytes, and applications must also work without the key.
+"""
