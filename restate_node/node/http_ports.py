@@ -8,6 +8,7 @@ from typing import Final
 from restate_node.node.edges import admin_api_with_page
 from restate_node.node.ingress.server import ingress_server
 from restate_node.node.node import Node
+from restate_node.node.stop_times import StopTimes
 from restate_node.roles.admin.rest.exchange import error_answer
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.server import (
@@ -41,6 +42,8 @@ def _sharing(node: Node) -> PortSharing | None:
         return None
 
     def pass_on(descriptor: int, head: bytes) -> bool:
+        if node.tasks.is_stopping:
+            return False
         if node.options.processes is None and not processes.requests.is_busy:
             return False
         supervisor.start()
@@ -61,6 +64,7 @@ def admin_server(
     limits = HttpServerOptions(
         requests_max=admin.concurrent_api_requests_limit,
         keep_alive_ms=admin.keep_alive_timeout_ms,
+        drain_s=StopTimes.of(node.options).requests_s,
     )
     options = options_within(open_files_max() // ADMIN_PART, limits)
     return HttpServer(

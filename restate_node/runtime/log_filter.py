@@ -5,7 +5,7 @@
     warn,restate_node.bifrost=debug   of one part; the longest name that fits decides
     info,restate_worker=debug         by Restate's name for the part
 
-Names may be written with `.` or `::`. Libraries have names, too, such as `hypercorn`. Loggers that
+Names may be written with `.` or `::`. Libraries have names, too, such as `botocore`. Loggers that
 no directive names show errors only.
 """
 
@@ -39,7 +39,7 @@ _PARTS: Final[Mapping[str, str]] = {
     "restate_invoker_impl": f"{_ROLES}.worker.invoker",
     "restate_log_server": f"{_ROLES}.log_server",
     "restate_metadata_server": f"{_ROLES}.metadata_server",
-    "restate_rocksdb": "restate_node.runtime.real.rocksdb",
+    "restate_rocksdb": "restate_node.runtime.real.rocksdb.store",
     "restate_server": "restate_node.node",
     "restate_storage_query_datafusion": f"{_ROLES}.admin.sql",
     "restate_worker": f"{_ROLES}.worker",

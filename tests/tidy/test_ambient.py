@@ -13,9 +13,8 @@ from tests.tidy.sources import dotted, imported, of_package
 TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to_thread)$")
 TASK_EXCEPTIONS = {
     "restate_node/runtime/tasks.py": "the task center itself",
-    "restate_node/runtime/real/hypercorn_connections.py": "one task per connection, owned by it",
     "restate_node/runtime/real/sockets/listener.py": "the opening of a connection, owned by it",
-    "restate_node/runtime/real/http/http1_connection.py": "a task per request, owned by it",
+    "restate_node/runtime/real/http/clients.py": "a task per request, owned by the server",
     "restate_node/runtime/real/threads.py": "a turn of a thread, which its caller waits for",
     "restate_node/runtime/real/rocksdb/store.py": "a thread for what blocks, and for close",
     "restate_node/runtime/simulated/loop.py": "the event loop itself",
@@ -58,8 +57,9 @@ OWNERS = {
     "datafusion": ("roles/admin/sql",),
     "grpc": ("ctl", "ingest"),
     "grpc_tools": (),
+    "h2": ("runtime/real",),
     "httptools": ("runtime/real",),
-    "hypercorn": ("runtime/real",),
+    "hypercorn": (),
     "jh2": ("runtime/real",),
     "opentelemetry": ("runtime/real",),
     "prometheus_client": ("runtime/real", "node"),

@@ -24,10 +24,11 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
+from restate_node.node.stop_times import StopTimes
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.http.server import PortSharing
 from restate_node.runtime.real.loop import run
-from restate_node.runtime.real.processes import PARENT_ADDRESS, STOP_TIMEOUT_S, Inheritance
+from restate_node.runtime.real.processes import PARENT_ADDRESS, Inheritance
 from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.terminal import print_any_text
@@ -76,7 +77,7 @@ async def _serve(inherited: Inheritance, options: NodeOptions, memory_bytes: int
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.request_shutdown, "SIGTERM")
     logger.info("ingress process started", pid=os.getpid())
     cause = await tasks.shutdown_requested()
-    await tasks.stop(timeout_s=STOP_TIMEOUT_S)
+    await tasks.stop(timeout_s=StopTimes.of(options).processes_s)
     if tracer is not None:
         await tracer.close()
     if cause.error is not None:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.cluster_format import FormatNow
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.roles.http_ingress.answers import error_answer
@@ -19,6 +20,7 @@ from restate_node.runtime.real.http.server import (
     HttpServer,
     HttpServerOptions,
     PortSharing,
+    StopNotices,
     options_within,
 )
 from restate_node.runtime.real.sockets.front_address import ListenAddress
@@ -81,6 +83,7 @@ def ingress_server(
         keep_alive_ms=options.keep_alive_timeout_ms,
         ping_interval_ms=options.ping_interval_ms,
         ping_timeout_ms=options.ping_timeout_ms,
+        drain_s=StopTimes.of(parts.options).requests_s,
     )
     server = HttpServer(
         "ingress",
@@ -89,7 +92,7 @@ def ingress_server(
         address,
         socket_path,
         options_within(open_files_max(), limits),
-        on_drained=ingress.stop_waiting,
+        notices=StopNotices(ingress.begin_stop, ingress.stop_waiting),
         tls=tls,
         sharing=sharing,
     )

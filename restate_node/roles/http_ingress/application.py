@@ -135,14 +135,19 @@ class Ingress:
         self._ingestion = ingestion
         self._spans = spans
         self._waiting = WaitingClients()
+        self._is_stopping = False
 
-    def stop_waiting(self) -> None:
-        """Answer all waiting clients, because the node stops. The answer tells them how to get
-        their outcome.
+    def begin_stop(self) -> None:
+        """Fail the health check, because the node stops. Calls are still served. Ingestion streams
+        never end by themselves, so their producers are sent to other nodes now.
         """
-        self._waiting.stop()
+        self._is_stopping = True
         if self._ingestion is not None:
             self._ingestion.stop()
+
+    def stop_waiting(self) -> None:
+        """Answer the clients that still wait. The answer tells them how to get their outcome."""
+        self._waiting.stop()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -208,6 +213,8 @@ class Ingress:
                 return await self._complete(path, request, receive)
             case HealthPath():
                 _allow(request, "GET")
+                if self._is_stopping:
+                    raise Refused(503, "this node is stopping: ask another one")
                 _check_room(self._no_room())
                 return json_answer(200, {"services": self._schema.value.service_names()})
             case _:

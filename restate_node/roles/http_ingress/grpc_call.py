@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
 
 from restate_node.roles.http_ingress.requests import ClientLeft
 from restate_node.runtime.asgi import Receive, Scope, Send
-from restate_node.runtime.tasks import task_group
 from restate_node.types.messages.grpc_status import StatusCode
 
 SEND_TIMEOUT_S: Final = 60.0
@@ -53,18 +51,8 @@ class GrpcCall:
         trailers = [(b"grpc-status", b"%d" % status)]
         if text:
             trailers.append((b"grpc-message", quote(text, safe=" :,/").encode()))
-        async with task_group() as group:
-            discarding = group.create_task(self._discard())
-            with suppress(ClientLeft):
-                await self._emit(type="http.response.body")
-                await self._emit(type="http.response.trailers", headers=trailers)
-            discarding.cancel()
-
-    async def _discard(self) -> None:
-        """The server cannot close a call while its queue of unread input is full."""
-        with suppress(ClientLeft):
-            while True:
-                await self.read()
+        await self._emit(type="http.response.body")
+        await self._emit(type="http.response.trailers", headers=trailers)
 
     async def _emit(self, **message: object) -> None:
         try:

@@ -29,15 +29,24 @@ from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.waiters import wait_at_most
 
 PARENT_ADDRESS: Final = "the main process"
-STOP_TIMEOUT_S: Final = 2.5
 _INHERITANCE_BYTES_MAX: Final = 1024 * 1024
 
 
 class RealProcesses:
     """The children of this process."""
 
-    def __init__(self, module: str, settings: object, count: int, data_plane: DataPlane) -> None:
-        """`module` runs as `__main__`, and gets `settings` from `Inheritance.receive`."""
+    def __init__(
+        self,
+        module: str,
+        settings: object,
+        count: int,
+        data_plane: DataPlane,
+        stop_timeout_s: float = 2.5,
+    ) -> None:
+        """`module` runs as `__main__`, and gets `settings` from `Inheritance.receive`. A child that
+        is asked to stop is killed after `stop_timeout_s`.
+        """
+        self._stop_timeout_s = stop_timeout_s
         self.count = count
         self._module = module
         self._settings = settings
@@ -55,7 +64,9 @@ class RealProcesses:
             near.send(pickle.dumps((self._settings, number, seed, self._slots, log_context)))
             process = _interpreter(self._module, far, {}, [self._slots])
             channel = self.channels[number] = SocketChannel(socket.socket(fileno=near.detach()))
-        child = _RealChild(number, process, channel, self._data_plane, self.requests)
+        child = _RealChild(
+            number, process, channel, self._data_plane, self.requests, self._stop_timeout_s
+        )
         self._data_plane.add_neighbour(child.address, channel.connect)
         return child
 
@@ -69,6 +80,7 @@ class _RealChild:
     channel: SocketChannel
     data_plane: DataPlane
     requests: RequestCount
+    stop_timeout_s: float
 
     @property
     def address(self) -> str:
@@ -88,7 +100,7 @@ class _RealChild:
     async def _stop(self) -> None:
         try:
             self.process.terminate()
-            await wait_at_most(STOP_TIMEOUT_S, self.channel.serve(self.data_plane))
+            await wait_at_most(self.stop_timeout_s, self.channel.serve(self.data_plane))
         finally:
             self.kill()
             self.channel.close()

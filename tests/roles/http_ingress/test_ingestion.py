@@ -201,7 +201,7 @@ async def test_an_error_says_where_to_continue(restate: Cluster) -> None:
     [
         (lambda stream: None, StatusCode.OK, "did not arrive"),
         (lambda stream: stream.write(b"", more=False), StatusCode.OK, "within a message"),
-        (lambda stream: stream.ingress.stop_waiting(), StatusCode.UNAVAILABLE, "stopping"),
+        (lambda stream: stream.ingress.begin_stop(), StatusCode.UNAVAILABLE, "stopping"),
         (lambda stream: stream.input.put_nowait({"type": "http.disconnect"}), None, ""),
     ],
 )

@@ -526,6 +526,18 @@ def test_a_body_that_has_arrived_is_checked_too() -> None:
     ingress_world(scenario)
 
 
+def test_node_that_begins_to_stop_fails_only_its_health_check() -> None:
+    """Goal: load balancers turn away, and calls still succeed. Method: ask before and after."""
+
+    async def scenario(bench: Bench) -> None:
+        assert (await bench.request("GET", "/restate/health")).status == 200
+        bench.ingress.begin_stop()
+        assert "is stopping" in refused(await bench.request("GET", "/restate/health"), 503)
+        assert (await bench.request("POST", "/Greeter/greet", b"1")).status == 200
+
+    ingress_world(scenario)
+
+
 def test_node_that_stops_says_so() -> None:
     """Goal: a waiting caller gets 503 with the id, not a disconnect. Later calls are served."""
 

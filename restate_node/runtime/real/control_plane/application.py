@@ -7,11 +7,6 @@
 
 A role that is not running has no rows in the table, so its methods are UNIMPLEMENTED, and
 `restatectl` moves on to the next node instead of failing to parse an HTML page.
-
-A response never ends before the request's body has arrived in full. hypercorn queues a few parts of
-a body and stops reading the connection while that queue is full. So the unread body of one call
-would block all other calls of the connection. The wait is limited in time and bytes; a client that
-exceeds a limit loses its connection.
 """
 
 from __future__ import annotations
@@ -24,7 +19,7 @@ from urllib.parse import quote
 
 import structlog
 
-from restate_node.runtime.asgi import Message, Receive, Send
+from restate_node.runtime.asgi import Headers, Message, Receive, Scope, Send
 from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
 from restate_node.types.messages.grpc_status import StatusCode
@@ -73,47 +68,30 @@ class Application:
             raise ValueError("two handlers have the same path: remove one")
         self._pages = dict(pages)
         self._endpoints: Any = GrpcEndpoints(self._handlers, message_bytes_max)
-        self._message_bytes_max = message_bytes_max
         self._body_timeout_s = body_timeout_ms / 1000
         self._is_admitted = is_admitted
 
-    async def serve(
-        self, scope: Message, receive: Receive, send: Send, abort: Callable[[], None]
-    ) -> None:
-        """Answer one request. `abort` cuts the connection it came on."""
-        exchange = ControlPlaneExchange(
-            receive,
-            send,
-            abort,
-            body_bytes_max=2 * self._message_bytes_max,
-            body_deadline=asyncio.get_running_loop().time() + self._body_timeout_s,
-        )
-        try:
-            await self._route(scope, exchange)
-        except Exception as error:
-            logger.error("control plane request failed", path=scope["path"], error=repr(error))
-            abort()
-
-    async def _route(self, scope: Message, exchange: ControlPlaneExchange) -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         path = scope["path"]
         if self._is_admitted is not None and not self._is_admitted(_caller(scope)):
-            await self._refuse(scope, exchange)
+            await self._refuse(scope, send)
         elif not is_grpc(scope):
-            await answer_page(exchange, await self._page(path, scope["method"]))
+            await answer_page(send, await self._page(path, scope["method"]))
         elif path in self._handlers:
-            await self._endpoints(scope, exchange.receive, exchange.send)
+            call = _Call(receive, send, self._body_timeout_s)
+            await self._endpoints(scope, call.receive, call.send)
         else:
-            await answer_status(exchange, StatusCode.UNIMPLEMENTED, f"unknown method {path}")
+            await answer_status(send, StatusCode.UNIMPLEMENTED, f"unknown method {path}")
 
-    async def _refuse(self, scope: Message, exchange: ControlPlaneExchange) -> None:
+    async def _refuse(self, scope: Scope, send: Send) -> None:
         """Without the secret, callers learn only whether the node is healthy, as probes need it."""
         if is_grpc(scope):
-            await answer_status(exchange, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
+            await answer_status(send, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
         elif scope["path"] == HEALTH:
             page = await self._page(HEALTH, scope["method"])
-            await answer_page(exchange, Page(page.status, TEXT, b""))
+            await answer_page(send, Page(page.status, TEXT, b""))
         else:
-            await answer_page(exchange, Page(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))
+            await answer_page(send, Page(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))
 
     async def _page(self, path: str, http_method: str) -> Page:
         handler = self._pages.get(path)
@@ -129,7 +107,7 @@ class Application:
             return Page(500, TEXT, b"internal error: see the log of this node\n")
 
 
-def _caller(scope: Message) -> RequestSender:
+def _caller(scope: Scope) -> RequestSender:
     headers = dict(scope["headers"])
     return RequestSender(
         path=scope["path"],
@@ -139,92 +117,66 @@ def _caller(scope: Message) -> RequestSender:
     )
 
 
-class ControlPlaneExchange:
-    """One request and its answer, with the rule that the body comes first."""
+class _Call:
+    """One gRPC call, between the server and connectrpc."""
 
-    def __init__(
-        self,
-        receive: Receive,
-        send: Send,
-        abort: Callable[[], None],
-        *,
-        body_bytes_max: int,
-        body_deadline: float,
-    ) -> None:
+    def __init__(self, receive: Receive, send: Send, timeout_s: float) -> None:
         self._receive = receive
         self._send = send
-        self._abort = abort
-        self._body_bytes_max = body_bytes_max
-        self._body_deadline = body_deadline
-        self._body_arrived = False
-        self._trailers_follow = False
+        self._deadline_s: float | None = asyncio.get_running_loop().time() + timeout_s
 
     async def receive(self) -> Message:
-        """The next part of the body; a body that is late counts as a client that hung up."""
-        if self._body_arrived:
-            return await self._receive()
+        """A body that is late counts as a client that hung up."""
         try:
-            async with asyncio.timeout_at(self._body_deadline):
+            async with asyncio.timeout_at(self._deadline_s):
                 message = await self._receive()
         except TimeoutError:
-            self._abort()
-            message = {"type": "http.disconnect"}
-        self._body_arrived = not message.get("more_body", False)
+            return {"type": "http.disconnect"}
+        if not message.get("more_body", False):
+            self._deadline_s = None
         return message
 
     async def send(self, message: Message) -> None:
-        """Send a part of the answer; before the last one, wait for the rest of the body."""
-        if message["type"] == "http.response.start":
-            self._trailers_follow = message.get("trailers", False)
-        if self._is_last(message):
-            await self._drain()
+        """A stopping server cancels the call. connectrpc reports that as CANCELLED, but clients try
+        another node only after UNAVAILABLE.
+        """
+        task = asyncio.current_task()
+        if message["type"] == "http.response.trailers" and task is not None and task.cancelling():
+            message["headers"] = _status(StatusCode.UNAVAILABLE, "the node is stopping")
         await self._send(message)
 
-    def _is_last(self, message: Message) -> bool:
-        match message["type"]:
-            case "http.response.trailers":
-                return True
-            case "http.response.body":
-                return not self._trailers_follow and not message.get("more_body", False)
-            case _:
-                return False
 
-    async def _drain(self) -> None:
-        drained = 0
-        while not self._body_arrived:
-            message = await self.receive()
-            drained += len(message.get("body", b""))
-            if drained > self._body_bytes_max:
-                self._abort()
-                return
+def is_grpc(scope: Scope) -> bool:
+    """Whether the caller speaks gRPC, and so expects errors as gRPC statuses. Only its variant for
+    browsers works without HTTP/2.
+    """
+    prefix = GRPC_CONTENT_TYPE if scope["http_version"] == "2" else GRPC_CONTENT_TYPE + b"-web"
+    headers: Headers = scope["headers"]
+    return any(name == b"content-type" and value.startswith(prefix) for name, value in headers)
 
 
-def is_grpc(scope: Message) -> bool:
-    """Whether the caller speaks gRPC, and so expects errors as gRPC statuses."""
-    headers: list[tuple[bytes, bytes]] = scope["headers"]
-    return any(
-        name == b"content-type" and value.startswith(GRPC_CONTENT_TYPE) for name, value in headers
-    )
+def error_answer(status: int, message: str) -> tuple[Headers, bytes]:
+    """An error of the port, as text. Clients of gRPC derive their code from the status."""
+    del status
+    return [(b"content-type", TEXT.encode())], f"{message}\n".encode()
 
 
-async def answer_page(exchange: ControlPlaneExchange, page: Page) -> None:
+async def answer_page(send: Send, page: Page) -> None:
     """Answer with a plain HTTP page."""
     headers = [
         (b"content-type", page.content_type.encode()),
         (b"content-length", b"%d" % len(page.body)),
     ]
-    await exchange.send({"type": "http.response.start", "status": page.status, "headers": headers})
-    await exchange.send({"type": "http.response.body", "body": page.body, "more_body": False})
+    await send({"type": "http.response.start", "status": page.status, "headers": headers})
+    await send({"type": "http.response.body", "body": page.body})
 
 
-async def answer_status(exchange: ControlPlaneExchange, code: StatusCode, message: str) -> None:
-    """Answer a gRPC call with a status and nothing else."""
-    headers = [(b"content-type", GRPC_CONTENT_TYPE)]
-    trailers = [(b"grpc-status", b"%d" % code), (b"grpc-message", quote(message).encode())]
-    await exchange.send(
-        {"type": "http.response.start", "status": 200, "headers": headers, "trailers": True}
-    )
-    await exchange.send({"type": "http.response.body", "body": b"", "more_body": False})
-    await exchange.send(
-        {"type": "http.response.trailers", "headers": trailers, "more_trailers": False}
-    )
+async def answer_status(send: Send, code: StatusCode, message: str) -> None:
+    """Answer a gRPC call with a status and nothing else. Such a response is only a head."""
+    headers = [(b"content-type", GRPC_CONTENT_TYPE), *_status(code, message)]
+    await send({"type": "http.response.start", "status": 200, "headers": headers})
+    await send({"type": "http.response.body"})
+
+
+def _status(code: StatusCode, message: str) -> Headers:
+    return [(b"grpc-status", b"%d" % code), (b"grpc-message", quote(message).encode())]

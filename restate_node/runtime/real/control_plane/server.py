@@ -1,7 +1,7 @@
 """The control plane of a node: all gRPC services, `/health` and `/metrics`.
 
-restatectl unix:… ───────────▶ fabric.sock ─▶ hypercorn ─▶ Application
-restatectl http://node:5122 ─▶ Front ────────────▲  (HTTP/2 cleartext, HTTP/1.1)
+restatectl unix:… ───────────▶ fabric.sock ─▶ HttpServer ─▶ Application
+restatectl http://node:5122 ─▶ Front ────────────▲
 """
 
 from __future__ import annotations
@@ -10,11 +10,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from restate_node.runtime.real.control_plane.application import Application, IsAdmitted
+from restate_node.runtime.real.control_plane.application import (
+    Application,
+    IsAdmitted,
+    error_answer,
+)
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler
-from restate_node.runtime.real.hypercorn_connection import Patience
-from restate_node.runtime.real.hypercorn_connections import HypercornOptions
-from restate_node.runtime.real.unix_http_server import UnixHttpServer
+from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +24,7 @@ class ControlPlaneOptions:
     """Limits of the control plane."""
 
     connections_max: int = 512
+    """In each version of HTTP."""
     concurrent_calls_max: int = 100
     """Per connection."""
     message_bytes_max: int = 32 * 1024 * 1024
@@ -36,21 +39,28 @@ class ControlPlaneOptions:
     """For calls in flight when the server stops."""
 
     def validate(self) -> None:
-        if self.message_bytes_max < 1:
-            raise ValueError("message_bytes_max must be at least 1")
-        self.of_server().validate()
+        for name in ("connections_max", "concurrent_calls_max", "message_bytes_max"):
+            if getattr(self, name) < 1:
+                raise ValueError(f"{name} must be at least 1")
 
-    def of_server(self) -> HypercornOptions:
+    def of_server(self) -> HttpServerOptions:
         """The limits of connections."""
-        return HypercornOptions(
-            connections_max=self.connections_max,
-            concurrent_calls_max=self.concurrent_calls_max,
-            patience=Patience(self.idle_timeout_ms / 1000, self.first_call_timeout_ms / 1000),
-            stop_grace_ms=self.stop_grace_ms,
+        return HttpServerOptions(
+            requests_max=self.connections_max * self.concurrent_calls_max,
+            keep_alive_ms=self.idle_timeout_ms,
+            ping_interval_ms=None,
+            head_timeout_ms=self.first_call_timeout_ms,
+            http1_connections_max=self.connections_max,
+            http2_connections_max=self.connections_max,
+            http2_streams_max=self.concurrent_calls_max,
+            silent_connections_max=self.connections_max,
+            identify_timeout_ms=self.first_call_timeout_ms,
+            drain_s=self.stop_grace_ms / 1000,
+            stop_grace_s=0.1,
         )
 
 
-class ControlPlane(UnixHttpServer):
+class ControlPlane(HttpServer):
     """Serves handlers and pages on a unix socket, and on connections from the node's port."""
 
     def __init__(
@@ -73,4 +83,5 @@ class ControlPlane(UnixHttpServer):
             body_timeout_ms=options.body_timeout_ms,
             is_admitted=is_admitted,
         )
-        super().__init__("control plane", application, socket_path, options.of_server())
+        limits = options.of_server()
+        super().__init__("control plane", application, error_answer, None, socket_path, limits)

@@ -22,79 +22,45 @@ when another client needs its place; no byte behind a malformed request is inter
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
-from dataclasses import dataclass, field
-from email.utils import formatdate
-from typing import Any, Final, cast
+from dataclasses import dataclass
+from typing import Final, cast
 
-from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.asgi import Scope
+from restate_node.runtime.real.http.clients import LINGER_S, Clients, scope_of
 from restate_node.runtime.real.http.http1_exchange import Http1Exchange
 from restate_node.runtime.real.http.http1_requests import (
     END,
-    BadRequest,
-    RequestHead,
     RequestReader,
 )
+from restate_node.runtime.real.http.requests import BadRequest, ServerRequestHead
 from restate_node.runtime.real.sockets.listener import PassOn
 
-LINGER_S: Final = 5.0
 PIPELINED_MAX: Final = 64
 """The requests that wait on one connection. With more, the server stops reading it."""
 
 
-@dataclass(slots=True)
-class Http1Clients:
-    """The connections of one server, and their common settings."""
-
-    application: AsgiApplication
-    error_answer: ErrorAnswer
-    keep_alive_s: float
-    head_timeout_s: float
-    """The time for the rest of a request that has begun, while no other request is in progress."""
-    connections: ConnectionPlaces[Http1Connection]
-    """If all places are taken by connections with requests, the server accepts others, too, and
-    closes them after their response.
+@dataclass
+class Http1Clients(Clients["Http1ServerConnection"]):
+    """The connections of one server in HTTP/1.x. If all places are taken by connections with
+    requests, it accepts others, too, and closes them after their response.
     """
+
     pass_on: PassOn | None = None
-    tasks: set[asyncio.Task[None]] = field(default_factory=set[asyncio.Task[None]])
-    stopping: bool = False
-    _date: tuple[int, bytes] = (0, b"")
 
     def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
         """Serve an open connection from which `head` has been read."""
-        connection = Http1Connection(self)
+        connection = Http1ServerConnection(self)
         connection.connection_made(transport)
         connection.data_received(head)
         return connection
 
-    async def stop(self, grace_s: float) -> None:
-        """Close idle connections. Give requests in progress time to end, and cancel the others."""
-        self.stopping = True
-        for connection in list(self.connections):
-            connection.stop()
-        if self.tasks:
-            _, late = await asyncio.wait(self.tasks, timeout=grace_s)
-            for task in late:
-                task.cancel()
-            if late:
-                await asyncio.wait(late, timeout=grace_s)
-        for connection in list(self.connections):
-            connection.transport.close()
 
-    def date(self) -> bytes:
-        now_s = int(time.time())
-        if self._date[0] != now_s:
-            self._date = (now_s, formatdate(now_s, usegmt=True).encode())
-        return self._date[1]
-
-
-class Http1Connection(asyncio.Protocol):
-    """One connection; a `Client` to its exchanges."""
+class Http1ServerConnection(asyncio.Protocol):
+    """One connection; a `ClientConnection` to its exchanges."""
 
     transport: asyncio.Transport
-    scope: dict[str, Any]
+    _scope: Scope
     _socket: int
 
     def __init__(self, clients: Http1Clients) -> None:
@@ -127,14 +93,7 @@ class Http1Connection(asyncio.Protocol):
         self._socket = transport.get_extra_info("socket").fileno()
         if (longest_idle := self._clients.connections.take(self)) is not None:
             longest_idle.hang_up()
-        self.scope = {
-            "type": "http",
-            "asgi": {"version": "3.0", "spec_version": "2.3"},
-            "scheme": "http" if transport.get_extra_info("ssl_object") is None else "https",
-            "root_path": "",
-            "client": _address(transport.get_extra_info("peername")),
-            "server": _address(transport.get_extra_info("sockname")),
-        }
+        self._scope = scope_of(transport)
         self._await_request()
 
     def data_received(self, data: bytes) -> None:
@@ -144,7 +103,7 @@ class Http1Connection(asyncio.Protocol):
             self.transport.close()
             return
         for event in self._reader.feed(data):
-            if isinstance(event, RequestHead):
+            if isinstance(event, ServerRequestHead):
                 self._incoming = Http1Exchange(self, event)
                 self._enqueue(self._incoming)
             elif isinstance(event, BadRequest):
@@ -197,26 +156,27 @@ class Http1Connection(asyncio.Protocol):
     def date(self) -> bytes:
         return self._clients.date()
 
-    # ------------------------------------------------------------ one after another
+    # ------------------------------------------------------------ for the server
+
+    @property
+    def is_busy(self) -> bool:
+        return self._current is not None or self.transport.get_write_buffer_size() > 0
 
     def hang_up(self) -> None:
-        """Close an idle connection, even if the client does not read its last response."""
         self._cancel_timer()
-        self.transport.close()
+        if not self.transport.is_closing():
+            self.transport.close()
+        self._hand_over(None)
         self._timer = self._loop.call_later(LINGER_S, self.transport.abort)
 
-    def stop(self) -> None:
-        """Close the connection, after the response to the current request if there is one."""
-        if self._current is None:
-            self._hand_over(None)
-            self.transport.close()
+    # ------------------------------------------------------------ one after another
 
     def _may_move(self) -> bool:
         """Whether the socket alone holds the state of the connection: in plaintext, between a
         complete response and the next request.
         """
         is_idle = self._idle_until_s is not None and not self._has_begun
-        is_plain = self.scope["scheme"] == "http"
+        is_plain = self._scope["scheme"] == "http"
         has_answered = self._incoming is not None and not self.transport.get_write_buffer_size()
         return is_idle and is_plain and has_answered
 
@@ -244,9 +204,7 @@ class Http1Connection(asyncio.Protocol):
         if self._client_ended:
             item.leave()
         if not self._hand_over(item):
-            task = self._loop.create_task(self._serve(item))
-            self._clients.tasks.add(task)
-            task.add_done_callback(self._clients.tasks.discard)
+            self._clients.start(self._serve(item))
 
     def _hand_over(self, exchange: Http1Exchange | None) -> bool:
         """Wake the task that waits for the next request. False if there is none."""
@@ -262,7 +220,7 @@ class Http1Connection(asyncio.Protocol):
         assert task is not None, "requests run in tasks"
         while exchange is not None:
             try:
-                await exchange.run(clients.application, clients.error_answer)
+                await exchange.run(clients.application, clients.error_answer, self._scope)
             finally:
                 self._answered(exchange)
             # A cancellation must not affect the timeouts of the next request.
@@ -287,7 +245,7 @@ class Http1Connection(asyncio.Protocol):
             self._await_request()
 
     def _refuse(self, bad: BadRequest) -> None:
-        refused = Http1Exchange(self, RequestHead("GET", b"/", "1.1", (), keep_alive=False))
+        refused = Http1Exchange(self, ServerRequestHead("GET", b"/", "1.1", (), keep_alive=False))
         headers, body = self._clients.error_answer(bad.status, bad.message)
         refused.answer(bad.status, headers, body)
         self._end(all_read=False)
@@ -335,8 +293,3 @@ class Http1Connection(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-
-
-def _address(name: Any) -> tuple[str, int] | None:
-    """The address of the client. Unix sockets have none."""
-    return None if isinstance(name, str | bytes | None) else (name[0], name[1])

@@ -1,15 +1,16 @@
 """Requests of HTTP/1.x, read from the bytes of one connection (RFC 9112).
 
-    bytes ─▶ RequestReader.feed ─▶ RequestHead, bytes of the body …, END, RequestHead, …, BadRequest
+    bytes ─▶ RequestReader.feed ─▶ head, bytes of the body …, END, head, …, BadRequest
 
 The general parsers stop at an `Upgrade` header and reject letters beyond ASCII in an address. Both
 occur in practice: Java's HTTP client offers HTTP/2 with each request, and people write such letters
 in a shell. A server may ignore the offer (RFC 9110, 7.8), so `Upgrade` is a header like any other
 here, and `CONNECT` a method like any other.
 
-Tolerated: line feeds without carriage return, blank lines before a request, repeated equal lengths.
-Rejected: whatever lets two servers see different requests in the same bytes, such as folded headers
-and a length that is not a plain number.
+Tolerated: line feeds without carriage return in the head, blank lines before a request, repeated
+equal lengths. Rejected: whatever lets two servers see different requests in the same bytes, such as
+folded headers, a length that is not a plain number, two hosts, and a bare line feed in a chunked
+body.
 
 Pure. Invariants: the events do not depend on how the bytes were split; BadRequest is the last event
 of a connection; no more than `HEAD_BYTES_MAX` are kept here.
@@ -19,13 +20,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import Enum
 from functools import lru_cache
 from typing import Final, TypeAlias
-from urllib.parse import unquote
 
-import msgspec
+from restate_node.runtime.real.http.requests import (
+    NO_HOST,
+    TARGET,
+    TOKEN,
+    URL,
+    VALUE,
+    BadRequest,
+    Fields,
+    ServerRequestHead,
+    head_too_large,
+    is_one_host,
+)
 
 HEAD_BYTES_MAX: Final = 512 * 1024
 KNOWN_FIELDS_MAX: Final = 2048
@@ -35,45 +45,15 @@ METHOD_BYTES_MAX: Final = 32
 LINE_BYTES_MAX: Final = 16 * 1024
 """The length of a line within a chunked body."""
 
-_TOKEN: Final = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
-_REQUEST_LINE: Final = re.compile(rb"(" + _TOKEN + rb") ([^\x00-\x20\x7f]+) HTTP/1\.([01])\r?\n")
-_OTHER_VERSION: Final = re.compile(rb"" + _TOKEN + rb" [^\x00-\x20\x7f]+ HTTP/\d(\.\d)?\r?\n")
-_BEGINNING: Final = re.compile(rb"" + _TOKEN + rb"( |$)")
-_FIELD: Final = re.compile(rb"(" + _TOKEN + rb"):([^\x00-\x08\x0a-\x1f\x7f]*)\r?")
+_REQUEST_LINE: Final = re.compile(rb"(%b) (%b) HTTP/1\.([01])\r?\n" % (TOKEN, TARGET))
+_OTHER_VERSION: Final = re.compile(rb"%b %b HTTP/\d(\.\d)?\r?\n" % (TOKEN, TARGET))
+_BEGINNING: Final = re.compile(rb"%b( |$)" % TOKEN)
+_FIELD: Final = re.compile(rb"(%b):(%b)\r?" % (TOKEN, VALUE))
 _BLANK_LINE: Final = re.compile(rb"\n\r?\n")
-_URL: Final = re.compile(rb"https?://[^/?#]*", re.IGNORECASE)
-_BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]")
 _LENGTH: Final = re.compile(rb"\d{1,18}")
-_CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(;[^\x00-\x08\x0a-\x1f\x7f]*)?\r?")
+_CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(;%b)?" % VALUE)
 _FRAMING: Final = frozenset((b"connection", b"content-length", b"expect", b"transfer-encoding"))
 _VERSIONS: Final = {b"0": "1.0", b"1": "1.1"}
-_Fields: TypeAlias = tuple[tuple[bytes, bytes], ...]
-
-
-class RequestHead(msgspec.Struct, frozen=True, gc=False):
-    """The request line and the headers."""
-
-    method: str
-    target: bytes
-    """The target as the client sent it: a path with its query, a whole URL, or `*`."""
-    version: str
-    """`1.0` or `1.1`."""
-    headers: _Fields
-    """The headers, with names in lower case."""
-    length: int | None = 0
-    """The length of the body, or None if it is chunked."""
-    keep_alive: bool = True
-    """Whether the client may send another request on the connection."""
-    expects_continue: bool = False
-    """Whether the client waits for `100 Continue` before it sends the body."""
-
-
-@dataclass(frozen=True, slots=True)
-class BadRequest:
-    """The bytes are not a valid request. All following bytes of the connection are ignored."""
-
-    status: int
-    message: str
 
 
 class _End(Enum):
@@ -81,7 +61,7 @@ class _End(Enum):
 
 
 END: Final = _End.END
-Event: TypeAlias = RequestHead | bytes | _End | BadRequest
+Event: TypeAlias = ServerRequestHead | bytes | _End | BadRequest
 _Read: TypeAlias = Callable[[bytes, int, list[Event]], int | None]
 
 
@@ -171,39 +151,36 @@ class RequestReader:
         return position + len(piece)
 
     def _read_chunk_end(self, data: bytes, position: int, _: list[Event]) -> int | None:
-        end = data.find(b"\n", position)
-        if end >= 0 and data[position:end] not in (b"", b"\r"):
-            raise _Malformed("a chunk of the body is longer than it says")
-        self._read = self._read_chunk_end if end < 0 else self._read_size
-        return None if end < 0 else end + 1
+        end = data[position : position + 2]
+        if end == b"\r":
+            return None
+        if end != b"\r\n":
+            raise _Malformed("a chunk of the body is longer than it says, or lacks its CR LF")
+        self._read = self._read_size
+        return position + 2
 
     def _read_size(self, data: bytes, position: int, _: list[Event]) -> int | None:
-        end = data.find(b"\n", position)
-        if end < 0:
+        if (line := _line_of_body(data, position)) is None:
             return None
-        if end - position > LINE_BYTES_MAX:
-            raise _line_too_long()
-        found = _CHUNK_SIZE.fullmatch(data, position, end)
+        found = _CHUNK_SIZE.fullmatch(line)
         if found is None:
             raise _Malformed("a chunk of the body does not begin with its size")
         self._left = int(found[1], 16)
         self._trailer_bytes = 0
         self._read = self._read_chunk if self._left else self._read_trailer
-        return end + 1
+        return position + len(line) + 2
 
     def _read_trailer(self, data: bytes, position: int, events: list[Event]) -> int | None:
         """Skip the headers after the last chunk. The server needs none of them."""
-        end = data.find(b"\n", position)
-        if end < 0:
+        if (line := _line_of_body(data, position)) is None:
             return None
-        if data[position:end] in (b"", b"\r"):
+        self._trailer_bytes += len(line)
+        if not line:
             self._read = self._read_head
             events.append(END)
-            return end + 1
-        self._trailer_bytes += end - position
-        if self._trailer_bytes > HEAD_BYTES_MAX or not _FIELD.fullmatch(data, position, end):
+        elif self._trailer_bytes > HEAD_BYTES_MAX or not _FIELD.fullmatch(line + b"\r"):
             raise _Malformed("the body ends with malformed headers")
-        return end + 1
+        return position + len(line) + 2
 
     def _waiting(self) -> list[Event]:
         """Reject a head or line that is too long before its end arrives, because the client may
@@ -228,7 +205,7 @@ class RequestReader:
         return BadRequest(malformed.status, str(malformed))
 
 
-def parse_head(head: bytes) -> RequestHead:
+def parse_head(head: bytes) -> ServerRequestHead:
     """`head` is the request line with the headers, each with its end of line. Raises _Malformed."""
     line = _REQUEST_LINE.match(head)
     if line is None:
@@ -236,33 +213,25 @@ def parse_head(head: bytes) -> RequestHead:
             raise _Malformed("this port speaks HTTP/1.0, HTTP/1.1 and HTTP/2", 505)
         raise _no_request(head)
     method, target, minor = line.groups()
-    if target[0] not in b"/*" and method != b"CONNECT" and _URL.match(target) is None:
+    if target[0] not in b"/*" and method != b"CONNECT" and URL.match(target) is None:
         raise _Malformed("the address of a request begins with a slash")
     version = _VERSIONS[minor]
     section = _known_section if len(head) <= KNOWN_HEAD_BYTES_MAX else _section
-    return RequestHead(method.decode(), target, version, *section(head[line.end() : -1], version))
+    return ServerRequestHead(
+        method.decode(), target, version, *section(head[line.end() : -1], version)
+    )
 
 
-def parse_target(target: bytes) -> tuple[str, bytes, bytes]:
-    """The decoded path, the path as it is, and the query.
-
-    Letters beyond ASCII are percent-encoded, as browsers do it before they send them.
-    """
-    if not target.isascii():
-        target = escape_beyond_ascii(target)
-    if not target.startswith(b"/") and target != b"*":
-        # The URL as a proxy gets it, or the host of a CONNECT, which has no path.
-        found = _URL.match(target)
-        target = b"" if found is None else b"/" + target[found.end() :].removeprefix(b"/")
-    target, _, _ = target.partition(b"#")
-    raw_path, _, query = target.partition(b"?")
-    path = raw_path.decode("ascii")
-    return unquote(path) if "%" in path else path, raw_path, query
-
-
-def escape_beyond_ascii(target: bytes) -> bytes:
-    """`/Zoë` in UTF-8 becomes `/Zo%C3%AB`."""
-    return _BEYOND_ASCII.sub(lambda found: b"%%%02X" % found[0][0], target)
+def _line_of_body(data: bytes, position: int) -> bytes | None:
+    """The line without its end, or None if that has not arrived. Raises _Malformed."""
+    end = data.find(b"\n", position)
+    if end < 0:
+        return None
+    if end - position > LINE_BYTES_MAX:
+        raise _line_too_long()
+    if not data.endswith(b"\r", position, end):
+        raise _Malformed("a line within the body does not end with CR LF")
+    return data[position : end - 1]
 
 
 def _field(line: bytes) -> tuple[bytes, bytes]:
@@ -276,10 +245,13 @@ _known_field = lru_cache(KNOWN_FIELDS_MAX)(_field)
 """Clients repeat nearly all of their headers in each request."""
 
 
-def _section(lines: bytes, version: str) -> tuple[_Fields, int | None, bool, bool]:
+def _section(lines: bytes, version: str) -> tuple[Fields, int | None, bool, bool]:
     """The headers in these lines, and the result of `_framing`."""
     field = _known_field if len(lines) <= KNOWN_HEAD_BYTES_MAX else _field
     headers = tuple(map(field, lines.split(b"\n"))) if lines else ()
+    hosts = [value for name, value in headers if name == b"host"]
+    if (hosts or version == "1.1") and not is_one_host(hosts):
+        raise _Malformed(NO_HOST)
     return headers, *_framing(headers, version)
 
 
@@ -287,7 +259,7 @@ _known_section = lru_cache(KNOWN_SECTIONS_MAX)(_section)
 """Requests without a trace or an idempotency key often differ only in their target."""
 
 
-def _framing(headers: _Fields, version: str) -> tuple[int | None, bool, bool]:
+def _framing(headers: Fields, version: str) -> tuple[int | None, bool, bool]:
     """The `length`, `keep_alive` and `expects_continue` of a head."""
     length = coding = connection = None
     expects_continue = False
@@ -313,8 +285,10 @@ def _framing(headers: _Fields, version: str) -> tuple[int | None, bool, bool]:
     if coding is None:
         return int(length or 0), keep_alive, expects_continue
     codings = [item.strip(b" \t") for item in coding.split(b",")]
-    if version == "1.0" or codings[-1] != b"chunked" or codings.count(b"chunked") > 1:
-        raise _Malformed("the transfer-encoding of the body is not supported: use chunked")
+    if version == "1.0" or codings != [b"chunked"]:
+        has_end = version == "1.1" and codings[-1] == b"chunked" and b"chunked" not in codings[:-1]
+        text = "the transfer-encoding of the body is not supported: use chunked"
+        raise _Malformed(text, 501 if has_end else 400)
     # With a length as well, another server may see another request behind this one.
     return None, keep_alive and length is None, expects_continue
 
@@ -326,7 +300,7 @@ def _no_request(beginning: bytes) -> _Malformed:
 
 
 def _head_too_large() -> _Malformed:
-    return _Malformed(f"the headers are larger than {HEAD_BYTES_MAX} bytes", 431)
+    return _Malformed(head_too_large(HEAD_BYTES_MAX), 431)
 
 
 def _line_too_long() -> _Malformed:

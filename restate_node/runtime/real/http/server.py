@@ -1,43 +1,49 @@
-"""A port for HTTP clients: the ingress has one and the admin API has one. HTTP/1.x and cleartext
-HTTP/2, on a TCP address and on a unix socket.
+"""The HTTP server of a port: ingress, admin API or control plane. It speaks HTTP/1.x and HTTP/2, on
+a TCP address and on a unix socket.
 
-    accept ─▶ first four bytes ─┬─ "PRI " ─▶ HTTP/2: hypercorn
-                                └─ others ─▶ HTTP/1.x: `http1_connection`, several times as fast
+    accept ─▶ first four bytes ─┬─ "PRI " ─▶ `http2_connection`
+                                └─ others ─▶ `http1_connection`
 
 An offer to change the protocol (`Upgrade: h2c`, as Java's and curl's clients make it) is ignored:
 the request is answered in HTTP/1.1.
 
+A cancellation stops the server in three steps:
+
+    1. It refuses new connections. Open ones get GOAWAY, or `connection: close` with a response.
+    2. It serves requests until all have ended and the port is quiet, for at most `drain_s`.
+    3. It asks the application to answer whatever it can, and cuts the rest.
+
 Invariants: a connection that says nothing is closed after `identify_timeout_ms`; requests and
-connections are bounded, and idle ones give their places to new ones; after a cancellation nothing
-is accepted, requests in flight have `drain_s`, then the application is asked to answer whatever it
-can, and the rest is cut.
+connections are bounded, and idle ones give their places to new ones; a stop takes at most `drain_s`
+and twice `stop_grace_s`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
+from time import monotonic
+from typing import Final
 
-from restate_node.runtime.asgi import (
-    AsgiApplication,
-    ErrorAnswer,
-    Message,
-    Receive,
-    Scope,
-    Send,
-)
+from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer, Receive, Scope, Send
 from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.real.http.http1_connection import Http1Clients
+from restate_node.runtime.real.http.http2_connection import Http2Clients
 from restate_node.runtime.real.http.request_count import RequestCount
-from restate_node.runtime.real.hypercorn_connection import Patience
-from restate_node.runtime.real.hypercorn_connections import HypercornConnections, HypercornOptions
 from restate_node.runtime.real.sockets.front import Front, FrontOptions
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.listener import PassOn
 from restate_node.runtime.real.sockets.tls import TlsPort
+from restate_node.runtime.waiters import wait_at_most
 
+QUIET_S: Final = 0.25
+"""A stopping server keeps idle connections until the port has been quiet for this long. A client
+that sends a request while its connection closes cannot tell whether it may repeat the request.
+"""
+LOOK_S: Final = 0.01
 HTTP2_PREFACE = b"PRI "
 """HTTP/2 begins with `PRI * HTTP/2.0`; no method of HTTP/1.1 does."""
 _PLAINTEXT_REASON = b"this port requires TLS: use https:// instead of http://\n"
@@ -56,8 +62,8 @@ class HttpServerOptions:
     """The limit for requests at a time on all connections. Above it, the status is 503."""
     keep_alive_ms: int = 15 * 60 * 1000
     """The time after which a connection without a request is closed."""
-    ping_interval_ms: int = 40_000
-    """The time without data after which the server sends a PING on HTTP/2."""
+    ping_interval_ms: int | None = 40_000
+    """The pause between two pings to a client of HTTP/2. None means no pings."""
     ping_timeout_ms: int = 20_000
     head_timeout_ms: int = 30_000
     """The time for the rest of a request that has begun, and for the first request in HTTP/2."""
@@ -73,7 +79,8 @@ class HttpServerOptions:
     backlog_max: int = 1024
     drain_s: float = 0.5
     """The time that requests in progress have to end when the server stops."""
-    stop_grace_s: float = 2.0
+    stop_grace_s: float = 0.25
+    """The time after that for the application to answer them."""
     rest_bytes_max: int = 64 * 1024 * 1024
     """The bytes of a rejected HTTP/2 request that the server reads and discards."""
     rest_timeout_s: float = 10.0
@@ -109,6 +116,16 @@ class PortSharing:
     """Gets each new connection, and each plaintext one of HTTP/1.x before a further request."""
 
 
+@dataclass(frozen=True, slots=True)
+class StopNotices:
+    """How a stopping server informs its application."""
+
+    on_stopping: Callable[[], None] = lambda: None
+    """The server no longer accepts connections."""
+    on_drained: Callable[[], None] = lambda: None
+    """The time for requests is over. The application should answer the clients that still wait."""
+
+
 class HttpServer:
     """Serves one application on a port."""
 
@@ -120,17 +137,15 @@ class HttpServer:
         address: ListenAddress | None,
         socket_path: Path | None = None,
         options: HttpServerOptions | None = None,
-        on_drained: Callable[[], None] = lambda: None,
+        notices: StopNotices | None = None,
         tls: TlsPort | None = None,
         sharing: PortSharing | None = None,
     ) -> None:
-        """The server calls `on_drained` when it stops, so that the application answers waiting
-        clients. Without an `address`, connections come only through `take`.
-        """
+        """Without an `address`, TCP connections come only through `take` and `accept`."""
         options = options or HttpServerOptions()
         sharing = sharing or PortSharing(RequestCount())
         self._options = options
-        self._on_drained = on_drained
+        self._notices = notices or StopNotices()
         bounded = self._bounded = _Bounded(application, error_answer, options, sharing.requests)
         self._http1 = Http1Clients(
             bounded,
@@ -140,20 +155,18 @@ class HttpServer:
             ConnectionPlaces(options.http1_connections_max),
             sharing.pass_on,
         )
-        self._http2 = HypercornConnections(
-            name,
+        self._http2 = Http2Clients(
             bounded,
-            HypercornOptions(
-                connections_max=options.http2_connections_max,
-                concurrent_calls_max=options.http2_streams_max,
-                patience=Patience(
-                    options.keep_alive_ms / 1000,
-                    options.head_timeout_ms / 1000,
-                    options.ping_interval_ms / 1000,
-                    options.ping_timeout_ms / 1000,
-                ),
-                stop_grace_ms=800,
-            ),
+            error_answer,
+            options.keep_alive_ms / 1000,
+            options.head_timeout_ms / 1000,
+            ConnectionPlaces(options.http2_connections_max),
+            name=name,
+            streams_max=options.http2_streams_max,
+            ping_interval_s=options.ping_interval_ms and options.ping_interval_ms / 1000,
+            ping_timeout_s=options.ping_timeout_ms / 1000,
+            rest_bytes_max=options.rest_bytes_max,
+            rest_timeout_s=options.rest_timeout_s,
         )
         self._front = Front(
             address,
@@ -181,25 +194,54 @@ class HttpServer:
         """The address of the port. Valid after `started`."""
         return self._front.bound
 
+    @property
+    def connection_count(self) -> int:
+        """The open connections whose protocol is known."""
+        return len(self._http1.connections) + len(self._http2.connections)
+
     def traffic(self) -> Traffic:
         """The traffic since the server started."""
         opened = self._front.handed_over_count
-        still_open = len(self._http1.connections) + len(self._http2)
-        return Traffic(opened, opened - still_open, self._bounded.refused_count)
+        return Traffic(opened, opened - self.connection_count, self._bounded.refused_count)
+
+    def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
+        """Serve a connection of another `Front`, which has read `head` from it."""
+        clients = self._http2 if head.startswith(HTTP2_PREFACE) else self._http1
+        return clients.accept(transport, head)
 
     async def run(self) -> None:
         """Serve until cancelled; raises AddressUnusable."""
+        async with self._front.listening():
+            try:
+                await asyncio.get_running_loop().create_future()
+            finally:
+                await self._stop()
+
+    async def _stop(self) -> None:
+        self._notices.on_stopping()
+        self._front.stop_accepting()
+        self._http1.announce_stop()
+        self._http2.announce_stop()
         try:
-            await self._front.run()
+            await wait_at_most(self._options.drain_s, self._drained())
         finally:
-            asyncio.get_running_loop().call_later(self._options.drain_s, self._on_drained)
-            await asyncio.gather(self._http1.stop(self._options.stop_grace_s), self._http2.stop())
+            self._notices.on_drained()
+            grace_s = self._options.stop_grace_s
+            await asyncio.gather(self._http1.stop(grace_s), self._http2.stop(grace_s))
+
+    async def _drained(self) -> None:
+        """Wait until no client needs the server. It polls, so that requests pay nothing for it."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if not self.connection_count and not self._front.newcomer_count:
+                return
+            quiet_s = monotonic() - max(self._bounded.answered_s, self._front.accepted_s)
+            if quiet_s >= QUIET_S and not self._http1.is_busy and not self._http2.is_busy:
+                return
 
 
 class _Bounded:
-    """The application, with a limit on requests. A request of HTTP/2 shares its connection with
-    others, so none may leave its body unread, see `Serves`.
-    """
+    """The application, with a limit on requests."""
 
     def __init__(
         self,
@@ -213,6 +255,8 @@ class _Bounded:
         self._options = options
         self._requests = requests
         self.refused_count = 0
+        self.answered_s = -math.inf
+        """When the last request ended."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if not self._requests.enter(self._options.requests_max):
@@ -227,38 +271,4 @@ class _Bounded:
             await self._application(scope, receive, send)
         finally:
             self._requests.leave()
-
-    async def serve(
-        self, scope: Scope, receive: Receive, send: Send, abort: Callable[[], None]
-    ) -> None:
-        body = _Body(receive)
-        await self(scope, body.receive, send)
-        try:
-            async with asyncio.timeout(self._options.rest_timeout_s):
-                if not await body.skip(self._options.rest_bytes_max):
-                    abort()
-        except TimeoutError:
-            abort()
-
-
-class _Body:
-    """Tracks whether the body of a request has ended."""
-
-    def __init__(self, receive: Receive) -> None:
-        self._receive = receive
-        self._ended = False
-
-    async def receive(self) -> Message:
-        message = await self._receive()
-        if message["type"] != "http.request" or not message.get("more_body", False):
-            self._ended = True
-        return message
-
-    async def skip(self, bytes_max: int) -> bool:
-        """Read the rest of the body. False if it is too long."""
-        while not self._ended:
-            message = await self.receive()
-            bytes_max -= len(message.get("body", b""))
-            if bytes_max < 0:
-                return False
-        return True
+            self.answered_s = monotonic()

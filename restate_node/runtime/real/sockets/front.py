@@ -18,7 +18,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -103,8 +104,29 @@ class Front:
     def unidentified_count(self) -> int:
         return len(self._unidentified)
 
+    @property
+    def newcomer_count(self) -> int:
+        """The accepted connections that are not passed on yet."""
+        return len(self._unidentified) + self._started_listener.opening_count
+
+    @property
+    def accepted_s(self) -> float:
+        """When the last connection was accepted, by the monotonic clock."""
+        return self._started_listener.accepted_s
+
+    @property
+    def _started_listener(self) -> Listener:
+        assert self._listener is not None, "wait for `started` first"
+        return self._listener
+
     async def run(self) -> None:
-        """Accept connections until cancelled. Raises AddressUnusable. Connections that were passed
+        """Accept connections until cancelled. Raises AddressUnusable."""
+        async with self.listening():
+            await asyncio.get_running_loop().create_future()
+
+    @asynccontextmanager
+    async def listening(self) -> AsyncGenerator[None]:
+        """Accept connections within the block. Raises AddressUnusable. Connections that were passed
         on stay open.
         """
         sockets = await listen(self._address, self.options.backlog_max) if self._address else []
@@ -120,10 +142,10 @@ class Front:
             self.options.identify_timeout_ms / 1000,
         )
         listener = Listener(sockets, partial(Greeting, self), self._tls, openings, self._pass_on)
-        self._listener, self._bound = listener, listener.bound if sockets else None
+        self._listener, self._bound = listener, listener.bound if self._address else None
         self.started.set()
         try:
-            await asyncio.get_running_loop().create_future()
+            yield
         finally:
             listener.close()
             if self._socket_path is not None:
@@ -131,10 +153,13 @@ class Front:
             for transport in list(self._unidentified):
                 transport.abort()
 
+    def stop_accepting(self) -> None:
+        """Refuse new connections. Those that clients have opened are still passed on."""
+        self._started_listener.stop_accepting()
+
     def take(self, connection: socket.socket, head: bytes) -> None:
         """Serve a connection that another process has passed on."""
-        assert self._listener is not None, "wait for `started` first"
-        self._listener.take(connection, head)
+        self._started_listener.take(connection, head)
 
     def admit(self, transport: asyncio.Transport) -> bool:
         """Count a new connection. If there are too many, close the one that has been silent the

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from time import monotonic
 from typing import Final, TypeAlias
 
 import structlog
@@ -73,13 +74,15 @@ class Listener:
         """Takes over the listening `sockets`, see `listen`, and begins to accept. `tls` is for
         those with an IP address. `protocol` gets the bytes that another process has read.
         """
-        self._sockets = sockets
+        self._sockets = list(sockets)
         self._protocol = protocol
         self._tls = tls
         self._pass_on = pass_on
         openings = openings or Openings()
         self._timeout_s = openings.timeout_s
         self._opening = ConnectionPlaces[asyncio.Task[None]](openings.count_max)
+        self._openings_max = openings.count_max
+        self.accepted_s = -math.inf
         self._warned_s = -math.inf
         self._loop = asyncio.get_running_loop()
         self._pause: asyncio.TimerHandle | None = None
@@ -91,32 +94,49 @@ class Listener:
         host, port = self._sockets[0].getsockname()[:2]
         return ListenAddress(host, port)
 
+    @property
+    def opening_count(self) -> int:
+        """The accepted connections that have no protocol yet."""
+        return len(self._opening)
+
     def take(self, connection: socket.socket, head: bytes) -> None:
         """Serve an accepted connection, from which `head` was read in plaintext."""
+        self.accepted_s = monotonic()
         connection.setblocking(False)
         opening = self._loop.create_task(self._open(connection, head))
         if (silent := self._opening.take(opening)) is not None:
             silent.cancel()
         opening.add_done_callback(self._opening.leave)
 
+    def stop_accepting(self) -> None:
+        """Refuse new connections. Accept those in the backlog first: their clients may have sent a
+        request, and the kernel would reset them.
+        """
+        for listening in self._sockets:
+            self._accept_some(listening, self._openings_max)
+        self._close_sockets()
+
     def close(self) -> None:
         """Stop accepting connections. Accepted ones stay open, except those that have not begun
         with TLS.
         """
-        if self._pause is not None:
-            self._pause.cancel()
-        for listening in self._sockets:
-            self._loop.remove_reader(listening)
-            listening.close()
+        self._close_sockets()
         for opening in self._opening if self._tls is not None else ():
             opening.cancel()
 
+    def _close_sockets(self) -> None:
+        if self._pause is not None:
+            self._pause.cancel()
+        while self._sockets:
+            self._loop.remove_reader(self._sockets[-1])
+            self._sockets.pop().close()
+
     def _resume(self) -> None:
         for listening in self._sockets:
-            self._loop.add_reader(listening, self._accept_some, listening)
+            self._loop.add_reader(listening, self._accept_some, listening, ACCEPTED_PER_TURN_MAX)
 
-    def _accept_some(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPTED_PER_TURN_MAX):
+    def _accept_some(self, listening: socket.socket, count_max: int) -> None:
+        for _ in range(count_max):
             try:
                 connection, _ = listening.accept()
             except OSError as error:

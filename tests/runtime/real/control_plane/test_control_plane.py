@@ -24,6 +24,8 @@ from restate_node.runtime.real.sockets.front_address import AddressUnusable
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import cluster_ctrl_pb2, common_pb2, node_ctl_svc_pb2
 from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
+from tests.runtime.real.http.http_world import Http2Client
+from tests.runtime.waiting import until
 
 IDENT = NodeCtlSvc.GetIdent.path
 METADATA = NodeCtlSvc.GetMetadata.path
@@ -418,12 +420,15 @@ def half_request(method: str) -> h2.connection.H2Connection:
     return connection
 
 
-async def test_a_late_body_costs_the_connection(tmp_path: Path, handlers: Handlers) -> None:
+async def test_a_late_body_ends_its_call(tmp_path: Path, handlers: Handlers) -> None:
     """Goal: a caller that sends half a request holds nothing. Method: 20 ms for the body."""
     options = ControlPlaneOptions(body_timeout_ms=20)
     async with serving(tmp_path, handlers, options) as node:
-        with suppress(ConnectionResetError):
-            await http(node.path, half_request(IDENT).data_to_send())
+        client = Http2Client(*await asyncio.open_unix_connection(node.path))
+        stream = client.request(IDENT, b"", ("content-type", "application/grpc"), ends=False)
+        await client.until(lambda: client.streams[stream].reset is not None)
+        client.writer.close()
+        assert client.streams[stream].headers[b"grpc-status"] == b"%d" % StatusCode.CANCELLED
         assert await node.call(IDENT)
 
 
@@ -435,7 +440,8 @@ async def test_a_caller_that_vanishes_leaves_nothing(node: Node) -> None:
     reader, writer = await asyncio.open_unix_connection(node.path)
     writer.write(connection.data_to_send())
     assert await reader.read(1)
-    tasks = list(node.plane._connections._connections)
+    await until(lambda: node.plane._http2.tasks)
+    tasks = list(node.plane._http2.tasks)
     writer.transport.abort()
     done, _ = await asyncio.wait(tasks, timeout=5)
     assert len(done) == 1
@@ -473,6 +479,12 @@ async def test_pages(node: Node, line: bytes, status: bytes, body: bytes) -> Non
     assert len(logs) == (status == b"500")
 
 
+async def test_grpc_needs_http2(node: Node) -> None:
+    """Goal: such a call is the caller's mistake, not one for the log. Method: one in HTTP/1.0."""
+    sent = f"POST {IDENT} HTTP/1.0\r\ncontent-type: application/grpc\r\n\r\n".encode()
+    assert (await http(node.path, sent)).startswith(b"HTTP/1.0 404")
+
+
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 
@@ -503,7 +515,11 @@ async def test_connections_are_limited(node: Node, handlers: Handlers) -> None:
     """Goal: silent peers block no others. Method: four places for one call and five such peers."""
     call = asyncio.create_task(node.call(NodeCtlSvc.TriggerCompaction.path))
     await handlers.entered.wait()
-    peers = [await asyncio.open_unix_connection(node.path) for _ in range(5)]
+    peers = [await asyncio.open_unix_connection(node.path) for _ in range(4)]
+    for _, writer in peers:
+        writer.write(PREFACE[:-1])
+    peers.append(await asyncio.open_unix_connection(node.path))
+    peers[-1][1].write(PREFACE[:-1])
     for reader, _ in peers[:2]:
         with suppress(ConnectionResetError):
             assert await asyncio.wait_for(reader.read(), 5) == b""

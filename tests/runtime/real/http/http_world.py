@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from h2.events import DataReceived, StreamEnded, StreamReset
 
 from restate_node.runtime.asgi import Headers
+from restate_node.runtime.real.http.http2_codes import FrameType
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 
@@ -105,40 +108,121 @@ async def http1(server: HttpServer, path: str, body: bytes = b"") -> bytes:
 
 
 async def http2(server: HttpServer, *paths: str | bytes, body: bytes = b"") -> list[bytes]:
-    """All requests on one connection at once, with prior knowledge."""
+    """The bodies of the answers. All requests are on one connection at once."""
+    async with http2_client(server) as client:
+        streams = [client.request(path, body) for path in paths]
+        return [answer.body for answer in await client.answers(*streams)]
+
+
+def frame(kind: int, payload: bytes = b"", stream: int = 0, flags: int = 0) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+@dataclass
+class Answer:
+    """What has arrived on one stream. `headers` includes the trailers."""
+
+    headers: dict[bytes, bytes] = field(default_factory=dict)
+    body: bytes = b""
+    ended: bool = False
+    reset: int | None = None
+
+
+class Http2Client:
+    """A client with prior knowledge. It reads only while a test waits for something."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self.writer = reader, writer
+        self.h2 = H2Connection(
+            H2Configuration(validate_outbound_headers=False, normalize_outbound_headers=False)
+        )
+        self.h2.initiate_connection()
+        self.streams: dict[int, Answer] = {}
+        self.goaways: list[tuple[int, int]] = []
+        """The last stream and the code of each."""
+        self.unread: set[int] = set()
+        """The streams whose windows stay closed."""
+        self.is_closed = False
+
+    def request(
+        self, path: str | bytes, body: bytes = b"", *fields: tuple[str, str], ends: bool = True
+    ) -> int:
+        pseudo = [(":method", "POST"), (":path", path), (":scheme", "http"), (":authority", "x")]
+        stream = self.h2.get_next_available_stream_id()
+        self.h2.send_headers(stream, [*pseudo, *fields])
+        self.h2.send_data(stream, body, end_stream=ends)
+        self.streams[stream] = Answer()
+        return stream
+
+    async def upload(self, stream: int, size: int) -> int:
+        """Send as far as the windows allow. Returns the bytes that a reset has left unsent."""
+        answer, window = self.streams[stream], partial(self.h2.local_flow_control_window, stream)
+        while size and answer.reset is None:
+            piece = min(size, window(), 16_384)
+            self.h2.send_data(stream, bytes(piece))
+            size -= piece
+            await self.until(lambda left=size: not left or answer.reset is not None or window() > 0)
+        return size
+
+    async def answers(self, *streams: int) -> list[Answer]:
+        found = [self.streams[stream] for stream in streams]
+        await self.until(lambda: all(one.ended or one.reset is not None for one in found))
+        return found
+
+    async def answer(self, path: str, body: bytes = b"", *fields: tuple[str, str]) -> Answer:
+        return (await self.answers(self.request(path, body, *fields)))[0]
+
+    def flush(self, raw: bytes = b"") -> None:
+        if data := self.h2.data_to_send() + raw:
+            self.writer.write(data)
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        async with asyncio.timeout(20):
+            self.flush()
+            while not condition():
+                assert not self.is_closed, f"the server closed the connection: {self.goaways}"
+                await self._read_frame()
+                self.flush()
+
+    async def _read_frame(self) -> None:
+        try:
+            head = await self._reader.readexactly(9)
+            payload = await self._reader.readexactly(int.from_bytes(head[:3]))
+        except (asyncio.IncompleteReadError, ConnectionError):
+            self.is_closed = True
+            return
+        if head[3] == FrameType.GOAWAY:  # `h2` would take no frame after it
+            self.goaways.append((int.from_bytes(payload[:4]), int.from_bytes(payload[4:8])))
+            return
+        for event in self.h2.receive_data(head + payload):
+            self._take(event)
+
+    def _take(self, event: events.Event) -> None:
+        match event:
+            case (
+                events.InformationalResponseReceived()
+                | events.ResponseReceived()
+                | events.TrailersReceived()
+            ):
+                self.streams[event.stream_id].headers.update(event.headers)
+            case events.DataReceived():
+                self.streams[event.stream_id].body += event.data
+                if event.stream_id not in self.unread:
+                    self.h2.acknowledge_received_data(len(event.data), event.stream_id)
+                elif event.data:
+                    self.h2.increment_flow_control_window(len(event.data))
+            case events.StreamEnded():
+                self.streams[event.stream_id].ended = True
+            case events.StreamReset():
+                self.streams[event.stream_id].reset = event.error_code
+            case _:
+                pass
+
+
+@asynccontextmanager
+async def http2_client(server: HttpServer) -> AsyncIterator[Http2Client]:
     reader, writer = await asyncio.open_connection(server.bound.host, server.bound.port)
     try:
-        return await _http2(reader, writer, paths, body)
+        yield Http2Client(reader, writer)
     finally:
-        writer.close()
-        await writer.wait_closed()
-
-
-async def _http2(
-    reader: asyncio.StreamReader,
-    writer: asyncio.StreamWriter,
-    paths: tuple[str | bytes, ...],
-    body: bytes,
-) -> list[bytes]:
-    connection = H2Connection(H2Configuration(client_side=True))
-    connection.initiate_connection()
-    answers: dict[int, bytes] = {}
-    for path in paths:
-        stream = connection.get_next_available_stream_id()
-        pseudo = [(":method", "POST"), (":path", path), (":scheme", "http"), (":authority", "x")]
-        connection.send_headers(stream, pseudo)
-        connection.send_data(stream, body, end_stream=True)
-        answers[stream] = b""
-    open_streams = set(answers)
-    async with asyncio.timeout(10):
-        while open_streams:
-            writer.write(connection.data_to_send())
-            for event in connection.receive_data(await reader.read(65536)):
-                match event:
-                    case DataReceived(stream_id=stream, data=data):
-                        answers[stream] += data
-                    case StreamEnded(stream_id=stream) | StreamReset(stream_id=stream):
-                        open_streams.discard(stream)
-                    case _:
-                        pass
-    return list(answers.values())
+        writer.transport.abort()

@@ -11,7 +11,7 @@ import pytest
 from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.connection_places import ConnectionPlaces
 from restate_node.runtime.memory_budget import SMALL_BYTES
-from restate_node.runtime.real.http.http1_connection import Http1Clients, Http1Connection
+from restate_node.runtime.real.http.http1_connection import Http1Clients, Http1ServerConnection
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from tests.runtime.real.http.http_world import error_answer, request
 
@@ -29,7 +29,7 @@ class Wire(asyncio.Transport):
         self.clients = Http1Clients(
             self._serve, error_answer, KEEP_ALIVE_S, HEAD_TIMEOUT_S, ConnectionPlaces(1)
         )
-        self.connection = Http1Connection(self.clients)
+        self.connection = Http1ServerConnection(self.clients)
         self.connection.connection_made(self)
 
     async def _serve(self, scope: Any, _: Any, send: Any) -> None:
@@ -43,6 +43,9 @@ class Wire(asyncio.Transport):
 
     def pause_reading(self) -> None: ...
     def resume_reading(self) -> None: ...
+
+    def get_write_buffer_size(self) -> int:
+        return 0
 
     def is_closing(self) -> bool:
         return self.closed.is_set()
@@ -59,7 +62,7 @@ class Wire(asyncio.Transport):
         ([(60, request("/0")), (60, request("/0"))], 120 + KEEP_ALIVE_S),
         ([(0, request("/250"))], 250 + KEEP_ALIVE_S),
         ([(0, request("/0")), (5, b"GET "), (5, b"/0")], 5 + HEAD_TIMEOUT_S),
-        ([(0, b"GET "), (5, b"/0 HTTP/1.1\r\n\r\n")], 5 + KEEP_ALIVE_S),
+        ([(0, b"GET "), (5, b"/0 HTTP/1.1\r\nhost: x\r\n\r\n")], 5 + KEEP_ALIVE_S),
     ],
 )
 def test_the_deadline_follows_the_requests(sent: list[tuple[int, bytes]], closed_s: int) -> None:

@@ -7,12 +7,10 @@ import pytest
 from restate_node.runtime.real.http.http1_requests import (
     END,
     HEAD_BYTES_MAX,
-    BadRequest,
     Event,
-    RequestHead,
     RequestReader,
-    parse_target,
 )
+from restate_node.runtime.real.http.requests import BadRequest, ServerRequestHead, parse_target
 
 H2C = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"
 CHUNKED = b'1;a=b\r\n"\r\n2 \r\nA"\r\n0\r\nX-Sum: 1\r\n\r\n'
@@ -47,7 +45,7 @@ def read(data: bytes, piece: int) -> list[Event]:
         post(b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"),
         post(b"Connection: Upgrade\r\nUpgrade: TLS/1.2, h2c\r\n"),
         post(H2C + b"Transfer-Encoding: chunked\r\n", CHUNKED),
-        post(b"transfer-encoding: gzip, Chunked\r\n", CHUNKED),
+        post(b"transfer-encoding: Chunked\r\n", CHUNKED),
         post(b"Content-Length: 3\r\nContent-Length: 3\r\n"),
         post(b"X-Empty:\r\nX-Spaces: \t a \r\n"),
         post(line=b"\r\n\r\nPOST http://host:1/S/h HTTP/1.1"),
@@ -63,7 +61,7 @@ def test_bodies_arrive(request_bytes: bytes, piece: int) -> None:
     request twice, and a plain one behind them, split in pieces.
     """
     events = read(request_bytes * 2 + post(body=b'"B"'), piece)
-    assert [event for event in events if not isinstance(event, RequestHead)] == [
+    assert [event for event in events if not isinstance(event, ServerRequestHead)] == [
         *(b'"A"', END) * 2,
         *(b'"B"', END),
     ]
@@ -91,6 +89,24 @@ def test_bodies_arrive(request_bytes: bytes, piece: int) -> None:
         (post(b"Transfer-Encoding: gzip\r\n"), 400, "transfer-encoding"),
         (post(b"Transfer-Encoding: chunked, gzip\r\n"), 400, "transfer-encoding"),
         (post(b"Transfer-Encoding: chunked, chunked\r\n"), 400, "transfer-encoding"),
+        (post(b"Transfer-Encoding: gzip, chunked\r\n"), 501, "transfer-encoding"),
+        (post(b"Transfer-Encoding: gzip\r\nTransfer-Encoding: chunked\r\n"), 501, "use chunked"),
+        (b"GET / HTTP/1.1\r\n\r\n", 400, "one host"),
+        (post(b"Host: x\r\n"), 400, "one host"),
+        (b"GET / HTTP/1.0\r\nHost: a\r\nHost: b\r\n\r\n", 400, "one host"),
+        (b"GET / HTTP/1.1\r\nHost: a@b\r\n\r\n", 400, "valid host"),
+        *(
+            (post(b"Transfer-Encoding: chunked\r\n", body), 400, "CR LF")
+            for body in (
+                b"1\na\r\n0\r\n\r\n",
+                b"1;b\na\r\n0\r\n\r\n",
+                b"1\r\na\n0\r\n\r\n",
+                b"1\r\n\r\n0\r\n\r\n",
+                b"0\n\r\n",
+                b"0\r\nb: c\n\r\n",
+                b"0\r\n\n",
+            )
+        ),
         (post(b"Transfer-Encoding: chunked\r\n", b"x\r\n"), 400, "its size"),
         (post(b"Transfer-Encoding: chunked\r\n", b"-1\r\n"), 400, "its size"),
         (post(b"Transfer-Encoding: chunked\r\n", b"1\r\nabc\r\n"), 400, "longer than it says"),
@@ -121,7 +137,7 @@ def test_bad_requests(data: bytes, status: int, text: str, piece: int) -> None:
 def test_keep_alive(line: bytes, fields: bytes, keep_alive: bool) -> None:
     """Goal: the connection stays open when the client wants it and nothing is ambiguous."""
     head = read(post(fields, b"0\r\n\r\n", line), 1000)[0]
-    assert isinstance(head, RequestHead)
+    assert isinstance(head, ServerRequestHead)
     assert head.keep_alive == keep_alive
 
 

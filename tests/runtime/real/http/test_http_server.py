@@ -13,7 +13,12 @@ import pytest
 import structlog
 
 from restate_node.runtime.real.http import http1_connection
-from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions, options_within
+from restate_node.runtime.real.http.server import (
+    HttpServer,
+    HttpServerOptions,
+    StopNotices,
+    options_within,
+)
 from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 from tests.runtime.real.http.http_world import (
     HERE,
@@ -63,7 +68,7 @@ async def test_letters_beyond_ascii_in_addresses(path: str | bytes, answer: byte
     """Goal: an address that was not encoded is served, in both protocols."""
     raw = path if isinstance(path, bytes) else path.encode()
     async with serving(Recorder()) as server:
-        line = b"GET " + raw + b" HTTP/1.1\r\nconnection: close\r\n\r\n"
+        line = b"GET " + raw + b" HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
         assert (await ask(server, line)).endswith(b"1.1" + answer)
         assert await http2(server, raw, "/b") == [b"2" + answer, b"2 0 "]
 
@@ -150,7 +155,7 @@ async def test_expect_continue() -> None:
         (b"GET /stream HTTP/1.0\r\n\r\n", b"connection: close\r\n\r\nfirst,1.0 0 "),
         (b"GET / HTTP/1.0\r\n\r\n", b"connection: close\r\n\r\n1.0 0 "),
         (
-            b"GET /stream HTTP/1.1\r\nconnection: close\r\n\r\n",
+            b"GET /stream HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
             b"\r\n\r\n6\r\nfirst,\r\n6\r\n1.1 0 \r\n0\r\n\r\n",
         ),
         (
@@ -256,7 +261,8 @@ async def test_requests_in_flight_are_answered_when_it_stops(
 ) -> None:
     """Goal: an orderly stop asks the application to answer waiting clients, and frees the port."""
     recorder = Recorder()
-    server = HttpServer("test", recorder, error_answer, HERE, on_drained=recorder.let_go.set)
+    notices = StopNotices(on_drained=recorder.let_go.set)
+    server = HttpServer("test", recorder, error_answer, HERE, notices=notices)
     task = asyncio.ensure_future(server.run())
     async with asyncio.timeout(10):
         await server.started.wait()

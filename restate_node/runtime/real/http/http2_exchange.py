@@ -1,0 +1,175 @@
+"""One stream of HTTP/2: a request and its response, with flow control in both directions.
+
+    DATA ─▶ held, at most one window ─▶ receive ─▶ WINDOW_UPDATE
+    send ─▶ unsent ─▶ one frame whenever the connection gives this stream a turn ─▶ DATA
+
+A response may end before its request. Some clients drop the response if the stream is reset while
+they send, so the rest of the body is read and discarded, within limits. Clients of gRPC send until
+they are reset, which follows the trailers at once (RFC 9113, 8.1).
+
+Invariants: whatever happens here costs this stream and no other; `h2` is not called for a stream
+that is closed.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from h2.connection import H2Connection
+
+from restate_node.runtime.asgi import Headers, Message
+from restate_node.runtime.real.http.exchange import ServerExchange
+from restate_node.runtime.real.http.http2_codes import ErrorCode
+from restate_node.runtime.real.http.http2_frames import PAYLOAD_BYTES_MAX
+from restate_node.runtime.real.http.requests import ServerRequestHead
+from restate_node.runtime.waiters import wait_at_most
+
+SEND_TIMEOUT_S: Final = 60.0
+"""A stream is reset if its client takes nothing of the response for this long."""
+
+
+class Multiplexer(Protocol):
+    """The parts of the connection that an exchange uses."""
+
+    h2: H2Connection
+
+    def flush_soon(self) -> None:
+        """Write the frames that `h2` has made."""
+        ...
+
+    def ask_for_turns(self, exchange: Http2Exchange) -> None:
+        """Call `send_frame` whenever the connection has room, until it returns False."""
+        ...
+
+    def date(self) -> bytes: ...
+
+
+class Http2Exchange(ServerExchange):
+    """One request and its response."""
+
+    __slots__ = ("_connection", "_unsent", "_window_used_bytes", "stream")
+
+    def __init__(self, connection: Multiplexer, stream: int, head: ServerRequestHead) -> None:
+        super().__init__(head)
+        self.stream = stream
+        self._connection = connection
+        self._unsent = memoryview(b"")
+        self._window_used_bytes = 0
+
+    # ------------------------------------------------------------ from the connection
+
+    def data_received(self, data: bytes, flow_bytes: int) -> None:
+        """`flow_bytes` is what flow control counts: padding too."""
+        self._window_used_bytes += flow_bytes
+        self.body_received(data)
+
+    def leave(self) -> None:
+        """The stream is closed in both directions."""
+        self._unsent = memoryview(b"")
+        super().leave()
+
+    def window_opened(self) -> None:
+        if self._unsent:
+            self._connection.ask_for_turns(self)
+
+    def send_frame(self) -> bool:
+        """Send the next frame of the body. False if there is no more, or no window for it."""
+        h2 = self._connection.h2
+        if not self._unsent or (window := h2.local_flow_control_window(self.stream)) <= 0:
+            return False
+        size = min(window, PAYLOAD_BYTES_MAX)
+        frame, self._unsent = bytes(self._unsent[:size]), self._unsent[size:]
+        h2.send_data(self.stream, frame, end_stream=self.ended and not self._unsent)
+        if not self._unsent:
+            self._unsent = memoryview(b"")  # An empty slice would keep the whole body in memory.
+            self._changes.wake()
+        return bool(self._unsent)
+
+    async def finish(self, rest_bytes_max: int, rest_timeout_s: float) -> None:
+        """After the application: send the rest of the response, and discard that of the request."""
+        await self._sent()
+        if not self.body_ended and not self.client_left:
+            await wait_at_most(rest_timeout_s, self._discard(rest_bytes_max))
+            self._stop_request()
+
+    async def _discard(self, bytes_max: int) -> None:
+        while not self.body_ended and not self.client_left and bytes_max > 0:
+            self._make_room()
+            used_bytes = self._window_used_bytes
+            await self._changes.wait()
+            bytes_max -= self._window_used_bytes - used_bytes
+
+    # ------------------------------------------------------------ for the application
+
+    async def send(self, message: Message) -> None:
+        """Cancellation is safe: the piece is still sent, before the next one."""
+        await self._sent()
+        if self.ended or self.client_left:
+            return
+        match message["type"]:
+            case "http.response.start":
+                self._start = message
+                if message.get("trailers"):  # Clients of gRPC may wait for it before they send.
+                    self._write(b"", more=True)
+            case "http.response.trailers":
+                self._send_headers(message["headers"], ends=True)
+                self._end()
+                self._stop_request()
+            case _:
+                more = message.get("more_body") or self._start.get("trailers")
+                self._write(message.get("body", b""), more=bool(more))
+                await self._sent()
+
+    async def _sent(self) -> None:
+        while unsent_bytes := len(self._unsent):
+            await wait_at_most(SEND_TIMEOUT_S, self._until_sent())
+            if len(self._unsent) == unsent_bytes:
+                self._reset(ErrorCode.CANCEL)
+
+    async def _until_sent(self) -> None:
+        while self._unsent:
+            await self._changes.wait()
+
+    # ------------------------------------------------------------ frames
+
+    def _send_continue(self) -> None:
+        self._send_headers([(b":status", b"100")], ends=False)
+
+    def _make_room(self) -> None:
+        if self._window_used_bytes >= PAYLOAD_BYTES_MAX and not self.client_left:
+            self._connection.h2.increment_flow_control_window(self._window_used_bytes, self.stream)
+            self._connection.flush_soon()
+            self._window_used_bytes = 0
+
+    def _write(self, body: bytes, *, more: bool) -> None:
+        if self._is_without_body():
+            body = b""
+        if not self.started:
+            self.started = True
+            head = (b":status", b"%d" % self._start["status"]), (b"date", self._connection.date())
+            self._send_headers((*head, *self._start["headers"]), ends=not more and not body)
+        elif not more and not body:
+            self._connection.h2.end_stream(self.stream)
+            self._connection.flush_soon()
+        if not more:
+            self._end()
+        self._unsent = memoryview(body)
+        self.window_opened()
+
+    def _send_headers(self, headers: Headers, *, ends: bool) -> None:
+        self._connection.h2.send_headers(self.stream, headers, end_stream=ends)
+        self._connection.flush_soon()
+
+    def _cut(self) -> None:
+        self._reset(ErrorCode.INTERNAL_ERROR)
+
+    def _stop_request(self) -> None:
+        """If the client still sends, ask it to stop and to keep the response."""
+        if not self.body_ended:
+            self._reset(ErrorCode.NO_ERROR)
+
+    def _reset(self, code: ErrorCode) -> None:
+        if not self.client_left:
+            self._connection.h2.reset_stream(self.stream, code)
+            self._connection.flush_soon()
+            self.leave()
