@@ -158,7 +158,7 @@ class Node:
         """
         self.tasks.spawn(TaskKind.BOOT, "boot", self._boot())
         cause = await self.tasks.shutdown_requested()
-        await self._stop()
+        await self._stop(cause)
         return cause
 
     async def provision(self, wanted: ClusterConfiguration) -> bool:
@@ -456,14 +456,23 @@ class Node:
 
     # ------------------------------------------------------------ stop
 
-    async def _stop(self) -> None:
-        """First tell the other nodes to take over, then stop all tasks."""
+    async def _stop(self, cause: ShutdownCause) -> None:
+        """Let open requests end while all roles still work. Then tell the other nodes to take over,
+        and stop the remaining tasks. After a failure, the others take over at once.
+        """
+        deadline_s = self.ports.clock.monotonic() + self.options.shutdown_timeout_ms / 1000
+
+        def left_s() -> float:
+            return deadline_s - self.ports.clock.monotonic()
+
         self.ready.set(False)
+        if cause.error is None:
+            await self.tasks.stop(timeout_s=left_s(), last=TaskKind.INGRESS)
         if self.membership is not None:
             self.membership.failing_over()
         if self.metadata_server is not None:
             await self.metadata_server.hand_over()
-        await self.tasks.stop(timeout_s=self.options.shutdown_timeout_ms / 1000)
+        await self.tasks.stop(timeout_s=left_s())
         if self.log_server is not None:
             await self.log_server.close()
         if self.metadata_server is not None:

@@ -41,6 +41,7 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
+from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.protocol.process_plan import ProcessPlan, plan_processes
 from restate_node.roles.admin.sql.engine import has_sql_packages
@@ -85,10 +86,7 @@ EXIT_FAILED: Final = 1
 LOOK_S: Final = 0.25
 LOOKS_MAX: Final = 240
 """One minute. Other log lines report partitions that need more time."""
-CLIENT_PORTS: Final = (
-    ("admin", TaskKind.ADMIN, admin_server),
-    ("ingress", TaskKind.INGRESS, main_ingress_server),
-)
+CLIENT_PORTS: Final = (("admin", admin_server), ("ingress", main_ingress_server))
 EXPECTED: Final = (
     BootError,
     CannotStart,
@@ -173,7 +171,10 @@ def _processes(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -
     if not plan.ingress_count:
         return None
     settings = ChildSettings(options, plan.ingress_bytes)
-    return RealProcesses("restate_node.node.ingress", settings, plan.ingress_count, data_plane)
+    stop_s = StopTimes.of(options).processes_s
+    return RealProcesses(
+        "restate_node.node.ingress", settings, plan.ingress_count, data_plane, stop_s
+    )
 
 
 def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
@@ -235,10 +236,10 @@ async def _serve_clients(
     await node.ready.until(bool)
     structlog.contextvars.bind_contextvars(node=str(node.cache.me))
     servers: list[HttpServer] = []
-    for name, kind, build in CLIENT_PORTS:
+    for name, build in CLIENT_PORTS:
         if name in addresses:
             server = build(node, addresses[name], sockets.get(name), security.clients_port(name))
-            node.tasks.spawn(kind, f"{name} port", server.run())
+            node.tasks.spawn(TaskKind.INGRESS, f"{name} port", server.run())
             servers.append(server)
     for server in servers:
         await server.started.wait()

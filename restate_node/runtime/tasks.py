@@ -48,6 +48,7 @@ class TaskKind(Enum):
 
     BOOT = (-1, OnFailure.SHUT_DOWN)
     INGRESS = (0, OnFailure.SHUT_DOWN)
+    """The ports for clients, also that of the admin API, and the ingress processes."""
     ADMIN = (1, OnFailure.SHUT_DOWN)
     PARTITION_PROCESSOR = (2, OnFailure.REPORT)
     WORKER = (3, OnFailure.SHUT_DOWN)
@@ -148,16 +149,21 @@ class TaskCenter:
         return self._cause
 
     async def stop(
-        self, *, timeout_s: float, before_stage: Callable[[int], None] | None = None
+        self,
+        *,
+        timeout_s: float,
+        last: TaskKind = TaskKind.BACKGROUND,
+        before_stage: Callable[[int], None] | None = None,
     ) -> None:
-        """Stop all tasks, stage by stage; calls `before_stage` ahead of each.
+        """Stop the tasks, stage by stage, up to the stage of `last`; calls `before_stage` ahead of
+        each. A further call continues with the next stage.
 
         Call it from outside of the tasks. A stage may use all the time that is left; when none is,
         each later stage still gets `STAGE_SECONDS_MIN`.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        for stage in sorted({kind.stage for kind in TaskKind}):
+        for stage in range(self._stopping_stage + 1, last.stage + 1):
             self._stopping_stage = stage
             if before_stage is not None:
                 _prepare(stage, before_stage)

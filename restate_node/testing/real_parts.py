@@ -35,7 +35,7 @@ async def open_edges(node: Node) -> Edges:
     """Open the ingress and the admin port of a ready node. They close together with the node."""
     admin = admin_server(node, ListenAddress(LOOPBACK, 0))
     ingress = main_ingress_server(node, ListenAddress(LOOPBACK, 0))
-    node.tasks.spawn(TaskKind.ADMIN, "admin port", admin.run())
+    node.tasks.spawn(TaskKind.INGRESS, "admin port", admin.run())
     node.tasks.spawn(TaskKind.INGRESS, "ingress port", ingress.run())
     await asyncio.gather(admin.started.wait(), ingress.started.wait())
     return Edges(f"http://{ingress.bound}", f"http://{admin.bound}")

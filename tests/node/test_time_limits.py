@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+import pytest
+
 from restate_node.runtime.tasks import TaskKind
 from tests.node.node_world import NodeWorld, run
 
@@ -18,6 +20,33 @@ def test_a_node_without_a_cluster_gives_up() -> None:
         await world.until(lambda: "node-2" in world.causes)
         assert "initialization-timeout" in str(world.causes["node-2"].error)
         assert 7 <= world.loop.time() - started < 8
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("error", [None, OSError("a failure")])
+def test_a_node_leads_until_its_requests_have_ended(error: Exception | None) -> None:
+    """Goal: open calls keep their leader, unless the node has failed. How: a port that needs two
+    seconds to stop, and then looks whether its node still counts as alive.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1")
+        await world.ready("node-1")
+        await world.until(lambda: world.leads("node-1") > 0)
+        node, was_alive = world.nodes["node-1"], []
+
+        async def port() -> None:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(3600)
+            await asyncio.sleep(2)
+            was_alive.append(node.cache.me in node.membership.alive.value)
+
+        node.tasks.spawn(TaskKind.INGRESS, "port", port())
+        await asyncio.sleep(1)
+        node.tasks.request_shutdown("a test", error)
+        await world.until(lambda: "node-1" in world.causes)
+        assert was_alive == [error is None]
 
     run(scenario)
 

@@ -105,8 +105,8 @@ class NodeOptions:
         ),
     ] = _ONE_COPY
     shutdown_timeout_ms: Annotated[
-        int, duration("Time limit for an orderly stop. Remaining tasks are abandoned.")
-    ] = 4 * SECOND_MS
+        int, duration("Time limit for an orderly stop. Open requests get three quarters of it.")
+    ] = 5 * SECOND_MS
     initialization_timeout_ms: Annotated[
         int | None,
         duration("A node stops if it has not joined a cluster after this time. Unset: it waits."),
