@@ -22,8 +22,7 @@ from typing import Final
 from restate_node.runtime.terminal import print_any_text
 from restate_node.sim.faults.budget import QUIET, Budget
 from restate_node.sim.history.timeline import LEGEND
-from restate_node.sim.mutant import known_mutants
-from restate_node.sim.run import Report, RunOptions, run_seed
+from restate_node.sim.run import Report, RunOptions, known_mutants, run_seed
 
 PROCESSES_DEFAULT: Final = 2
 SEEDS_MAX: Final = 1_000_000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from restate_node.runtime.simulated.substitution import Substitution, around
@@ -29,12 +29,3 @@ def mutant(
         return Mutant(bug.__name__.replace("_", "-"), mistake, (around(owner, name, bug), *also))
 
     return declare
-
-
-def known_mutants() -> Mapping[str, Mutant]:
-    """The mutants by name. The source tree has them, and an installed package has none."""
-    try:
-        from restate_node.sim.mutants.catalog import MUTANTS
-    except ModuleNotFoundError:
-        return {}
-    return MUTANTS

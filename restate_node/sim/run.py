@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -43,7 +43,7 @@ from restate_node.sim.history.invocations import InvocationAnswered
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.load import choose_load, with_few_slots, with_limits
-from restate_node.sim.mutant import known_mutants
+from restate_node.sim.mutant import Mutant
 from restate_node.sim.operating.console import Console
 from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
@@ -398,6 +398,15 @@ def _setting(streams: Streams) -> WorldOptions:
     return WorldOptions(
         hosts, partitions=scenario.partitions, scenario=scenario, formation=formation
     )
+
+
+def known_mutants() -> Mapping[str, Mutant]:
+    """The mutants by name. The source tree has them, and an installed package has none."""
+    try:
+        from restate_node.sim.mutants.catalog import MUTANTS
+    except ModuleNotFoundError:
+        return {}
+    return MUTANTS
 
 
 def run_seed(options: RunOptions, sink: Sink | None = None) -> Report:

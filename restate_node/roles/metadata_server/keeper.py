@@ -11,11 +11,11 @@ It checks after each change, and a few times per second anyway: a check is only 
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import structlog
 
+from restate_node.roles.metadata_server.member import Member
 from restate_node.roles.metadata_server.registry import left_behind_text, reconciled, wants_to_join
 from restate_node.roles.metadata_server.replica import Replica, Unserved
 from restate_node.runtime.waiters import wait_at_most
@@ -41,9 +41,6 @@ from restate_node.types.timestamps import hlc
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.storage_codec import CodecError
 
-if TYPE_CHECKING:
-    from restate_node.roles.metadata_server.service import MetadataServer
-
 logger = structlog.get_logger(__name__)
 
 LOOK_INTERVAL_S: Final = 0.25
@@ -55,28 +52,23 @@ Target = PlainNodeId | str
 
 
 class MembershipKeeper:
-    """Serves one MetadataServer."""
+    """Serves one Member."""
 
-    def __init__(self, server: MetadataServer) -> None:
+    def __init__(self, server: Member) -> None:
         self._server = server
-        self._poked = asyncio.Event()
         self._request_ids = request_ids(server.rng.getrandbits(63))
         self._join_failures = 0
         self._next_join = 0.0
         self._last_refusal = ""
-
-    def poke(self) -> None:
-        """Check now: something may have changed."""
-        self._poked.set()
 
     async def run(self) -> None:
         """Until cancelled; raises StoreError, WrongStorage. Cancellation-safe: the next check
         repeats each step.
         """
         while True:
-            self._poked.clear()
+            self._server.changed.clear()
             await self._look()
-            await wait_at_most(LOOK_INTERVAL_S, self._poked.wait())
+            await wait_at_most(LOOK_INTERVAL_S, self._server.changed.wait())
 
     async def _look(self) -> None:
         server = self._server

@@ -1,0 +1,439 @@
+"""What a metadata server is to the Raft group that holds the cluster's metadata: a member, or a
+standby that may become one. It owns the storage and the replica.
+
+                      found                            (first node)
+    AWAITING_PROVISIONING ------------------------> MEMBER
+             |                                       |  ^
+             | the node joined a cluster             |  | join: by itself while its state is
+             v                   removed             v  | provisioning, or by order
+          STANDBY <----------------------------------+--+
+
+Founding is one durable batch: the mark, the first members, and the entry that writes the first
+nodes configuration. A storage that has ever taken part in a cluster founds none, and neither does
+a blank one on a node that knows of a cluster.
+
+Applied values go into this node's metadata cache at once, so that new versions spread with the next
+frames. At the start, the stored state fills the cache with the addresses of the other members: the
+server needs them to elect a leader.
+
+`keeper` moves it between these phases, and `service` adds the answers to requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from random import Random
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache
+from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.router import Reply
+from restate_node.protocol.metadata_kv import encode_command
+from restate_node.protocol.raft.ready import RestoredState
+from restate_node.roles.metadata_server.raft_transport import RaftTransport
+from restate_node.roles.metadata_server.recovery import (
+    RecoveryPlan,
+    RecoveryRefused,
+    newest_copies,
+    plan_recovery,
+)
+from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding, standing_of
+from restate_node.roles.metadata_server.registry import (
+    left_behind_text,
+)
+from restate_node.roles.metadata_server.replica import Replica
+from restate_node.roles.metadata_server.storage import RaftStorage, StorageMark
+from restate_node.runtime.full_disk import when_there_is_space
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.ports import Clock, Disk, StoreError
+from restate_node.runtime.steps import start_steps
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.ids import PlainNodeId, Version
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.metadata import (
+    GroupRecovered,
+    LeaderHint,
+    MetadataServerPhase,
+    MetadataServerStatus,
+)
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.metadata_kv import (
+    NODES_CONFIGURATION_KEY,
+    VALUE_BYTES_MAX,
+    ClusterIdentity,
+    Provision,
+    Provisioned,
+    Rejected,
+    VersionedValue,
+)
+from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
+from restate_node.types.options.metadata_server import MetadataServerOptions
+from restate_node.types.raft import (
+    Entry,
+    EntryKind,
+    HardState,
+    Index,
+    Members,
+    Snapshot,
+    SnapshotMeta,
+    Term,
+)
+from restate_node.types.steps import Steps
+from restate_node.types.timestamps import hlc
+from restate_node.wire.nodes import decode_nodes_configuration
+from restate_node.wire.storage_codec import CodecError
+
+logger = structlog.get_logger(__name__)
+
+_KIND_OF: Final = {key: kind for kind, key in KEY_OF.items()}
+
+
+class WrongStorage(Exception):
+    """The data directory belongs to another node. This process must not start."""
+
+
+class Member:
+    """One per node with the role. `open`, then `hand_over` and `close` when the node stops."""
+
+    def __init__(
+        self,
+        node_name: str,
+        address: str,
+        disk: Disk,
+        fabric: Fabric,
+        cache: MetadataCache,
+        options: MetadataServerOptions,
+        clock: Clock,
+        rng: Random,
+        tasks: TaskCenter,
+        *,
+        knows_cluster: bool = False,
+        meters: Meters | None = None,
+    ) -> None:
+        """`knows_cluster`: the node's own records say that its cluster was provisioned, so that a
+        lost database is not taken for a new node's.
+        """
+        self.node_name = node_name
+        self.address = address
+        self.fabric = fabric
+        self.cache = cache
+        self.options = options
+        self.clock = clock
+        self.rng = rng
+        self.replica: Replica | None = None
+        self._disk = disk
+        self._tasks = tasks
+        self._knows_cluster = knows_cluster
+        self._meters = meters or Meters()
+        self._storage: RaftStorage | None = None
+        self._mark = StorageMark(0)
+        self._founding = asyncio.Lock()
+        self._running: asyncio.Task[None] | None = None
+        self._transport: RaftTransport | None = None
+        self._gave_up = False
+        self._last_applied: dict[MetadataKind, bytes] = {}
+        self._in_flight = asyncio.Semaphore(options.request_queue_length)
+        self.changed = asyncio.Event()
+        """Set when the leader or the members may have changed."""
+
+    # ------------------------------------------------------------ life
+
+    async def open(self) -> None:
+        """Open the database, and run its replica. Raises StoreError, CorruptMetadata, WrongStorage,
+        ForeignCluster.
+        """
+        storage = await when_there_is_space(lambda: RaftStorage.open(self._disk))
+        stored = storage.load()
+        if stored.mark is None:
+            self._mark = StorageMark(self.clock.unix_ms())
+            await storage.write_mark(self._mark)
+        else:
+            self._mark = stored.mark
+        if self._mark.identity is not None:
+            self._knows_cluster = True
+            self.cache.bind_fingerprint(self._mark.identity.fingerprint)
+        self._storage = storage
+        if self.is_left_behind:
+            logger.error(left_behind_text("This node"))
+        elif self._mark.node is not None:
+            self._run_replica(self._mark.node, stored.raft)
+
+    async def hand_over(self, timeout_s: float = 2.0) -> None:
+        """Let another member lead before the tasks are stopped, so that no client has to wait."""
+        if self.replica is not None:
+            await self.replica.hand_over(timeout_s)
+
+    async def close(self) -> None:
+        """Close the database, after the tasks of the role have ended."""
+        if self._storage is not None:
+            await self._storage.close()
+
+    def _run_replica(self, me: PlainNodeId, restored: RestoredState) -> Replica:
+        assert self._storage is not None and self.replica is None
+        storage_id = self._mark.created_at_millis
+        replica = Replica(
+            me, storage_id, self._storage, restored, self.options, self.rng, self._applied
+        )
+        self._transport = RaftTransport(
+            me,
+            storage_id,
+            self.address,
+            self.fabric,
+            self.cache,
+            self._tasks,
+            lambda: replica.members,
+            replica.receive,
+            self._leave_behind,
+        )
+        replica.attach(self._transport.send, self.changed.set)
+        self.replica = replica
+        self._running = self._tasks.spawn(
+            TaskKind.METADATA_SERVER, "metadata replica", replica.run()
+        )
+        return replica
+
+    async def _stop_replica(self) -> None:
+        """Stop the replica. Afterwards it receives, decides and answers nothing. Not
+        cancellation-safe: call it from a task of the role.
+        """
+        assert self._transport is not None and self._running is not None
+        self._transport.close()
+        self._running.cancel()
+        await asyncio.wait((self._running,))
+        self.replica = None
+
+    def _applied(self, key: str, value: VersionedValue) -> None:
+        if (kind := _KIND_OF.get(key)) is not None:
+            start_steps(self._tasks, "install metadata", self._install(kind, value.data))
+
+    def _install(self, kind: MetadataKind, blob: bytes) -> Steps[None]:
+        """Update the cache. An operator may have stored an unreadable value: the store keeps it,
+        and the cache skips it. A replay applies many values at once, and only the last one counts.
+        """
+        self._last_applied[kind] = blob
+        try:
+            for _ in self.cache.install_in_steps(kind, blob):
+                yield
+                if self._last_applied[kind] is not blob:
+                    return
+        except (CodecError, ForeignCluster) as error:
+            logger.warning("stored metadata unusable", kind=kind.name, reason=str(error))
+
+    # ------------------------------------------------------------ standing
+
+    @property
+    def phase(self) -> MetadataServerPhase:
+        """The current phase of this server."""
+        if self._storage is None:
+            return MetadataServerPhase.STARTING_UP
+        if self.replica is None:
+            if self._is_in_cluster:
+                return MetadataServerPhase.STANDBY
+            return MetadataServerPhase.AWAITING_PROVISIONING
+        if self.replica.is_member and not self.replica.is_retired:
+            return MetadataServerPhase.MEMBER
+        return MetadataServerPhase.STANDBY
+
+    @property
+    def storage_id(self) -> int:
+        """When this server's storage was created."""
+        return self._mark.created_at_millis
+
+    @property
+    def _is_in_cluster(self) -> bool:
+        cache = self.cache
+        return self._knows_cluster or cache.me is not None or cache.fingerprint != 0
+
+    def status(self) -> MetadataServerStatus:
+        """The status for operators. Every phase has one."""
+        if self.replica is None or self._storage is None:
+            return MetadataServerStatus(self.phase, self.storage_id)
+        raft = self.replica.status
+        return MetadataServerStatus(
+            phase=self.phase,
+            storage=self.storage_id,
+            leader=raft.leader,
+            members_version=raft.members.version,
+            members=raft.members.created_at_millis,
+            term=raft.term,
+            applied=raft.applied,
+            committed=raft.committed,
+            first_index=raft.first_index,
+            last_index=raft.last_index,
+            snapshot_index=raft.snapshot_index,
+            snapshot_bytes=self._storage.snapshot_bytes,
+        )
+
+    def leader_hint(self) -> LeaderHint | None:
+        """The leader. If a standby knows no leader, it returns any member from the cache."""
+        leader = None if self.replica is None else self.replica.leader
+        if leader is not None:
+            return self.hint(leader)
+        if self.phase is MetadataServerPhase.MEMBER:
+            return None
+        me = None if self.replica is None else self.replica.me
+        for node in self.cache.nodes.value.with_role(Role.METADATA_SERVER):
+            if node.metadata_server_state is MetadataServerState.MEMBER and node.id != me:
+                return self.hint(node.id)
+        return None
+
+    def hint(self, node: PlainNodeId) -> LeaderHint:
+        """The node with its address."""
+        me = None if self.replica is None else self.replica.me
+        return LeaderHint(node, self.address if node == me else self.cache.address_of(node))
+
+    async def become_standby(self, me: PlainNodeId) -> Replica:
+        """The node has joined a cluster: become a standby that can be added. Raises StoreError."""
+        assert self._storage is not None and self.replica is None
+        async with self._founding:
+            if self.replica is None and not self.is_left_behind:
+                identity = ClusterIdentity(self.cache.cluster_name, self.cache.fingerprint)
+                created = self._mark.created_at_millis
+                self._mark = StorageMark(created, me, identity)
+                await self._storage.write_mark(self._mark)
+                self._run_replica(me, RestoredState())
+        assert self.replica is not None
+        return self.replica
+
+    def check_owner(self, me: PlainNodeId) -> None:
+        """Raises WrongStorage if the storage is another node's."""
+        if self._mark.node not in (None, me):
+            raise WrongStorage(
+                f"the metadata server's storage belongs to N{self._mark.node}, this is N{me}: "
+                "give the node its own data directory"
+            )
+
+    # ------------------------------------------------------------ recovery
+
+    @property
+    def is_left_behind(self) -> bool:
+        """A recovery has continued the group without this storage, which must not serve it now."""
+        return self._gave_up or self._mark.left_behind_at_millis > 0
+
+    async def recovery_standing(self) -> RecoveryStanding:
+        """Whether the group may be continued from this member. Raises RecoveryRefused."""
+        replica = self.replica
+        if replica is None or not replica.is_member:
+            raise RecoveryRefused("this node is not a member of the metadata cluster")
+        return await standing_of(replica.me, replica.status, self.fabric)
+
+    def plan_recovery(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
+        """The changes that `recover` would make. Raises RecoveryRefused. `copies` are those of
+        other nodes.
+        """
+        assert self._storage is not None
+        restored = self._storage.load().raft
+        now = self.clock.unix_ms()
+        me, newest = self._mark.node, newest_copies(self.cache, copies)
+        assert me is not None, "a member knows who it is"
+        return plan_recovery(me, self.storage_id, restored, newest, now, hlc(now))
+
+    async def recover(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
+        """Make this member the only one. Raises RecoveryRefused, StoreError.
+
+        Runs to its end even if the caller leaves. After a crash the group is the former one or the
+        recovered one.
+        """
+        name = "recover the metadata group"
+        task = self._tasks.spawn(TaskKind.REQUEST, name, self._recover(copies))
+        await asyncio.wait((task,))
+        return task.result()
+
+    async def _recover(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
+        async with self._founding:
+            if self.replica is None or not self.replica.is_member:
+                raise RecoveryRefused("this node is not a member of the metadata cluster")
+            assert self._storage is not None
+            await self._stop_replica()
+            try:
+                plan = self.plan_recovery(copies)
+                await self._storage.recover(plan.recovery)
+            except StoreError as error:
+                # The content of the disk is unknown until the next start reads it.
+                self._tasks.request_shutdown("the metadata group could not be recovered", error)
+                raise
+            logger.warning("metadata group recovered", members=f"N{plan.me}", was=plan.former_names)
+            self._run_replica(plan.me, self._storage.load().raft)
+            return plan
+
+    def _on_group_recovered(self, _: Peer, news: GroupRecovered, reply: Reply) -> None:
+        self._leave_behind(news.recovered_at_millis)
+        reply(None)
+
+    def _leave_behind(self, recovered_at_millis: int) -> None:
+        """Another member recovered the group at that time. If ours is older, stop serving it."""
+        name = "leave the metadata group that was given up"
+        self._tasks.spawn(TaskKind.METADATA_SERVER, name, self._left_behind(recovered_at_millis))
+
+    async def _left_behind(self, recovered_at_millis: int) -> None:
+        """Stop serving, and note the recovery. Raises StoreError. After a crash in between, the
+        message comes again.
+        """
+        async with self._founding:
+            if not self._is_older(recovered_at_millis):
+                return
+            await self.give_up()
+            assert self._storage is not None
+            self._mark = replace(self._mark, left_behind_at_millis=recovered_at_millis)
+            await self._storage.write_mark(self._mark)
+
+    def _is_older(self, recovered_at_millis: int) -> bool:
+        if self.replica is None or not len(self.replica.members):
+            return False
+        return self.replica.members.recovered_at_millis < recovered_at_millis
+
+    async def give_up(self) -> None:
+        """Stop serving until the next start: the group continues without this storage."""
+        if self.replica is not None:
+            self._gave_up = True
+            logger.error(left_behind_text("This node"))
+            await self._stop_replica()
+
+    # ------------------------------------------------------------ founding
+
+    async def _found_locked(self, command: Provision) -> Provisioned | Rejected:
+        assert self._storage is not None
+        found = self._founder(command)
+        if isinstance(found, Rejected):
+            return found
+        identity = ClusterIdentity(command.cluster_name, command.fingerprint)
+        mark = StorageMark(self._mark.created_at_millis, found, identity)
+        members = Members(Version(1), {found: mark.created_at_millis})
+        entry = Entry(Index(1), Term(1), EntryKind.NORMAL, encode_command(command))
+        hard_state = HardState(Term(1), found, Index(1))
+        snapshot = Snapshot(SnapshotMeta(members=members))
+        await self._storage.found(mark, snapshot, hard_state, entry)
+        self._mark = mark
+        self._knows_cluster = True
+        self.cache.bind_fingerprint(command.fingerprint)
+        self._run_replica(found, RestoredState(hard_state, snapshot, (entry,)))
+        logger.info("cluster founded", cluster=command.cluster_name, node=f"N{found}")
+        return Provisioned(newly_provisioned=True)
+
+    def _founder(self, command: Provision) -> PlainNodeId | Rejected:
+        """This node's id in the new cluster."""
+        if len(command.nodes_configuration.data) > VALUE_BYTES_MAX:
+            return Rejected(f"the nodes configuration has more than {VALUE_BYTES_MAX} bytes")
+        if command.cluster_name != self.cache.cluster_name:
+            return Rejected(f"cluster name mismatch: this is '{self.cache.cluster_name}'")
+        try:
+            configuration = decode_nodes_configuration(command.nodes_configuration.data)
+        except CodecError as error:
+            return Rejected(str(error))
+        node = configuration.by_name(self.node_name)
+        if node is None or not node.has_role(Role.METADATA_SERVER):
+            return Rejected(
+                f"the nodes configuration must name '{self.node_name}' as a metadata-server"
+            )
+        return node.id
+
+    def stored_nodes(self) -> NodesConfiguration:
+        """The nodes configuration in this replica's store."""
+        value = None if self.replica is None else self.replica.kv.get(NODES_CONFIGURATION_KEY)
+        if value is None:
+            return NodesConfiguration(Version(0), self.cache.cluster_name)
+        return decode_nodes_configuration(value.data)
