@@ -31,6 +31,8 @@ COLUMNS = (
     *("NODE-ID", "NAME", "UPTIME", "METADATA", "LEADER", "FOLLOWER", "NODESET-MEMBER"),
     *("SEQUENCER", "ROLES"),
 )
+PROBLEMS_MAX = 3
+"""Of one node. Further replicas are only listed: their cause is mostly the same."""
 
 app = single()
 
@@ -55,8 +57,8 @@ async def status(
 
     JSON:
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
-       "disk_is_full", "clock_ahead_ms", "metadata", "leader", "follower", "nodeset_member",
-       "sequencer", "roles"}]};
+       "disk_is_full", "clock_ahead_ms", "stuck_replicas", "metadata", "leader", "follower",
+       "nodeset_member", "sequencer", "roles"}]};
       with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command
     """
     try:
@@ -114,6 +116,16 @@ def _troubles(node: str, state: AliveNode) -> Iterator[str]:
     if ahead_ms := state.clock_ahead_ms:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         yield f"The clock of {node} is {abs(ahead_ms) / 1000:.1f} s {direction} most others"
+    problems = _problems(state)
+    for partition, problem in list(problems.items())[:PROBLEMS_MAX]:
+        yield f"The replica of partition {partition} on {node} is stuck: {problem}"
+    if others := list(problems)[PROBLEMS_MAX:]:
+        yield f"On {node} the replicas of partitions {', '.join(map(str, others))} are stuck, too"
+
+
+def _problems(state: AliveNode) -> dict[int, str]:
+    statuses = sorted(state.partitions.items())
+    return {partition: status.problem for partition, status in statuses if status.problem}
 
 
 def count(node: Node, state: NodeState, logs: Logs) -> Counts:
@@ -161,6 +173,7 @@ def _document(node: Node, state: NodeState, counts: Counts, metadata: str | None
         "uptime_s": state.alive.uptime_s if alive else None,
         "disk_is_full": state.alive.disk_is_full,
         "clock_ahead_ms": state.alive.clock_ahead_ms,
+        "stuck_replicas": {str(number): text for number, text in _problems(state.alive).items()},
         "metadata": metadata,
         "leader": counts.leader,
         "follower": counts.follower,

@@ -8,12 +8,16 @@ exist.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 import msgspec
 
 from restate_node.types.data_format import Format
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import PlainNodeId
+
+RESTORE_ADVICE: Final = "restore the node's whole data directory from one copy"
+"""For a node without peers. The stores of a node fit together only as they were at one time."""
 
 
 @dataclass(frozen=True, slots=True)

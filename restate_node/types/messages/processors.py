@@ -62,6 +62,8 @@ class ProcessorStatus(_Message, frozen=True):
     durable_lsn: Lsn | None = None
     target_tail_lsn: Lsn | None = None
     archived_lsn: Lsn | None = None
+    problem: str | None = None
+    """Why the processor does not run, and what to do. Earlier releases ignore it."""
 
 
 class GetNodeState(_Message, frozen=True):

@@ -91,6 +91,7 @@ def _processor(status: ProcessorStatus, tail: Lsn) -> cluster_pb2.PartitionProce
         last_archived_log_lsn=_lsn(status.archived_lsn),
         last_observed_leader_epoch=None if epoch is None else {"value": epoch},
         last_record_applied_at=_timestamp(status.applied_at_ms),
+        problem=status.problem,
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.storage_marker import RESTORE_ADVICE
 
 
 class CannotProceed(Exception):
@@ -52,8 +53,19 @@ class StoreAheadOfLog(CannotProceed):
 
     def __init__(self, applied: Lsn, tail: Lsn) -> None:
         super().__init__(
-            f"the store has applied LSN {applied}, but the log ends before {tail}: restore the "
-            "log, or remove this partition's database to rebuild it"
+            f"the store has applied LSN {applied}, but the log ends before {tail}. If the log has "
+            f"lost records, this store may be their only copy: {RESTORE_ADVICE}. If the store "
+            "belongs to another log, move it away, and the node builds it again"
+        )
+
+
+class DamagedStore(CannotProceed):
+    """The files of the store are damaged. They stay as they are: they may be the only copy."""
+
+    def __init__(self, damage: Exception, path: str) -> None:
+        super().__init__(
+            f"the store is damaged ({damage}). If a snapshot or the log has its records, move the "
+            f"directory {path} away, and the node builds it again; otherwise {RESTORE_ADVICE}"
         )
 
 

@@ -29,12 +29,12 @@ from restate_node.roles.worker.leader.election import LeaderDuty
 from restate_node.roles.worker.leader.log_trimmer import LedPartition
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
-from restate_node.roles.worker.replica.errors import CannotProceed, TrimGapEncountered
+from restate_node.roles.worker.replica.errors import CannotProceed, DamagedStore, TrimGapEncountered
 from restate_node.roles.worker.replica.index_building import complete_index
-from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.replica.replay import Replay
 from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES, PartitionSnapshots
-from restate_node.runtime.ports import StoreError, StoreFull
+from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull
 from restate_node.runtime.tasks import task_group
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
@@ -129,6 +129,8 @@ class PartitionProcessor:
         self._planned_mode = RunMode.FOLLOWER
         self._life: ProcessorLife | None = None
         self._failures = 0
+        self._problem: str | None = None
+        """Why the last life ended, unless an immediate retry may help."""
         self._bootstrap = Bootstrap(partition, context)
 
     @property
@@ -215,7 +217,7 @@ class PartitionProcessor:
         finally:
             life, self._life = self._life, None
             if life is not None and life.replay.status is ReplayStatus.ACTIVE:
-                self._failures = 0
+                self._failures, self._problem = 0, None
             await self._close(store)
 
     async def _open(self) -> PartitionStore:
@@ -248,12 +250,16 @@ class PartitionProcessor:
     def _pause_after(self, cause: BaseException) -> float:
         if isinstance(cause, TrimGapEncountered):
             cause = self._bootstrap.explain(cause)
+        elif isinstance(cause, StoreDamaged):
+            cause = DamagedStore(cause, store_path(self._partition.id))
         parked = isinstance(cause, CannotProceed)
         first = PARKED_PAUSE_S if parked else RESTART_PAUSE_S
         is_full = isinstance(cause, StoreFull)
         longest = FULL_PAUSE_MAX_S if is_full else PAUSE_MAX_S
         pause = round(Backoff(first, longest).pause_s(self._failures, self._context.rng), 2)
         self._failures += 1
+        if parked or (self._failures > 1 and not is_full):
+            self._problem = str(cause) or type(cause).__name__
         if is_full and self._failures > 1:
             logger.debug(str(cause), partition=self._partition.id, retry_in_s=pause)
         elif parked or isinstance(cause, StoreError | TrimGapEncountered):
@@ -272,6 +278,7 @@ class PartitionProcessor:
         state = RunState.FOLLOWER if life is None else life.duty.leadership.state
         observed = None if life is None else life.duty.leadership.observed
         is_leader = state is RunState.LEADER
+        is_starting = life is None or life.replay.status is ReplayStatus.STARTING
         return ProcessorStatus(
             partition=self._partition.id,
             planned_mode=self._planned_mode,
@@ -288,6 +295,7 @@ class PartitionProcessor:
             archived_lsn=None
             if life is None or life.snapshots is None
             else life.snapshots.archived,
+            problem=self._problem if is_starting else None,
         )
 
 

@@ -4,13 +4,14 @@
 after some deletions the writer *sweeps*: it looks back from the last one to the row before. So the
 writer pays for a mass deletion step by step, and the next reader does not pay for all of it.
 
-All methods raise rocksdict's plain exceptions. `rocksdb` maps them, and lists the binding's traps.
+All methods raise rocksdict's plain exceptions. `store` maps them, and lists the binding's traps.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from time import thread_time
+from traceback import clear_frames
 from typing import Final
 
 from rocksdict import ColumnFamily, Rdict, RdictIter, ReadOptions
@@ -57,6 +58,9 @@ class Family:
             rows = _rows(iterator, len(prefix), rows_max, bytes_max, reverse, keys_only)
             if rows and not reverse and not iterator.has_more():
                 self.exhausted = rows[-1][0] + b"\x00", end
+        except Exception as error:
+            clear_frames(error.__traceback__)  # their iterator would keep the store locked
+            raise
         finally:
             iterator.close()
         if not reverse and (first != start or thread_time() - began_s > SLOW_SCAN_S):

@@ -16,6 +16,7 @@ The binding has traps that lose data without an error; each was reproduced, each
     handles keep the files locked after `close()`,  `Family` owns them and drops them
       also those in the frames of a traceback
     the default mode pickles                        raw mode everywhere
+    opening deletes files that it does not know     `files` checks the directory first
 
 **Families.** With a write-ahead log a family is a column family: the log keeps them in step.
 Without one, column families are flushed one after the other, and a crash in between leaves half of
@@ -39,7 +40,8 @@ depends on which of its files was cut. So after a failed write the store takes n
 
 **Opening after a power failure.** The end of the write-ahead log that was never synced may hold
 anything, also zeros or holes, which RocksDB's strict recovery takes for damage. Such a log is
-replayed up to there. `SyncedMark` then tells whether writes that were synced are missing, too.
+replayed up to there. `SyncedMark` then tells whether writes that were synced are missing, too. If
+so, the damaged log stays beside the store, under another name.
 
 Driven by the loop, except for the commit, `flush`, `compact` and `close`, which run on threads.
 """
@@ -47,6 +49,7 @@ Driven by the loop, except for the commit, `flush`, `compact` and `close`, which
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path, PurePath
@@ -66,6 +69,7 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.real.rocksdb.empty_ranges import EmptyRanges
 from restate_node.runtime.real.rocksdb.family import DELETIONS_PER_SWEEP, Family
+from restate_node.runtime.real.rocksdb.files import check_files, keep_logs, note_manifest
 from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
 from restate_node.runtime.real.rocksdb.options import (
     LogReplay,
@@ -171,7 +175,7 @@ class RocksStore:
         """
         assert 0 < len(options.families) <= FAMILIES_MAX, options.families
         assert len(set(options.families)) == len(options.families), options.families
-        self._path = path
+        self._path = Path(path)
         self._options = options
         self._memory = memory
         self._place_of = place_of
@@ -186,6 +190,7 @@ class RocksStore:
         self._closing: asyncio.Future[None] | None = None
         self._mark: SyncedMark | None = None
         self._marking: asyncio.TimerHandle | None = None
+        self._noting = threading.Lock()
         self._group_commit = self._begin()
 
     def _begin(self) -> GroupCommit:
@@ -197,7 +202,13 @@ class RocksStore:
             raise
         except Exception as error:
             self._close_database()
-            raise store_error(error, f"open store {name}") from error
+            mapped = store_error(error, f"open store {name}")
+            if type(mapped) is StoreError:
+                mapped = StoreError(
+                    f"{mapped}: check the disk, and the permissions of {self._path}"
+                )
+            raise mapped from error
+        self._note_manifest()
         commit = self._sync_log if self._options.write_ahead_log else self._flush_families
         return GroupCommit(commit, f"sync {name}")
 
@@ -256,7 +267,7 @@ class RocksStore:
             self._group_commit.join_round().add_done_callback(_forget)
 
     def sync(self) -> Awaitable[None]:
-        """Await that every earlier write is durable; costs a future. Without a log: flush."""
+        """Wait until all earlier writes are durable. Starts no task. Without a log: flush."""
         if self._marking is None and self._mark is not None:
             self._marking = asyncio.get_running_loop().call_later(MARK_AFTER_S, self._mark_synced)
         return self._group_commit.join_round()
@@ -278,7 +289,12 @@ class RocksStore:
         if synced.cancelled() or synced.exception() is not None or self._closing is not None:
             return
         assert mark is not None
-        self._start_thread(lambda: mark.promise(number))
+
+        def promise() -> None:
+            mark.promise(number)
+            self._note_manifest()  # RocksDB also flushes by itself
+
+        self._start_thread(promise)
 
     @property
     def lost_writes(self) -> bool:
@@ -358,6 +374,7 @@ class RocksStore:
             await asyncio.to_thread(self._group_commit.stop)
         finally:
             await asyncio.to_thread(self._close_database)
+            await asyncio.to_thread(self._note_manifest)
 
     async def _sync_last(self) -> None:
         mark, number = self._mark, 0
@@ -401,6 +418,11 @@ class RocksStore:
                 self._opened().flush(True)
         except Exception as error:
             raise self._error(error, "flush") from error
+        self._note_manifest()
+
+    def _note_manifest(self) -> None:
+        with self._noting:
+            note_manifest(self._path)
 
     def _compact_families(self) -> None:
         try:
@@ -430,10 +452,13 @@ class RocksStore:
     # ------------------------------------------------------------ opening
 
     def _open(self, options: StoreOptions, memory: StoreMemory) -> None:
+        check_files(self._path)
         if options.write_ahead_log:
-            self._database = self._open_with_log(options, memory)
+            self._database, damaged_logs = self._open_with_log(options, memory)
             self._families = {name: self._family(b"", name) for name in options.families}
-            self._mark = SyncedMark(Path(self._path), self._database, self._write_options)
+            self._mark = SyncedMark(self._path, self._database, self._write_options)
+            for log in () if self._mark.lost_writes else damaged_logs:
+                log.unlink()
         else:
             self._database = Rdict(str(self._path), options=rocksdb_options(options, memory))
             self._families = {
@@ -442,24 +467,29 @@ class RocksStore:
             }
             self._check_families(options)
 
-    def _open_with_log(self, options: StoreOptions, memory: StoreMemory) -> Rdict:
+    def _open_with_log(
+        self, options: StoreOptions, memory: StoreMemory
+    ) -> tuple[Rdict, list[Path]]:
+        """The database, and the kept files of its log if their end was dropped."""
+
         def opened(recovery: LogReplay) -> Rdict:
             tuned = rocksdb_options(options, memory, recovery)
             columns = dict.fromkeys(options.families, tuned)
             return Rdict(str(self._path), options=tuned, column_families=columns)
 
         try:
-            return opened(LogReplay.WHOLE)
+            return opened(LogReplay.WHOLE), []
         except Exception as error:
             if not str(error).startswith("Corruption"):
                 raise
+            kept = keep_logs(self._path)
             database = opened(LogReplay.UP_TO_DAMAGE)
             logger.warning(
                 "damaged end of a write-ahead log dropped, as after a power failure",
                 store=self._path.name,
                 reason=str(error),
             )
-            return database
+            return database, kept
 
     def _family(self, prefix: bytes, column: str) -> Family:
         database = self._opened()

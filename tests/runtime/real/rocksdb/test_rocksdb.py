@@ -26,6 +26,7 @@ from restate_node.runtime.ports import (
     StoreOptions,
 )
 from restate_node.runtime.real.rocksdb import family as rocksdb_family
+from restate_node.runtime.real.rocksdb.files import KEPT_SUFFIX
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import UNLOGGED_BYTES, RocksStore, store_error
 
@@ -215,12 +216,13 @@ async def test_a_store_opens_after_a_power_failure_and_knows_what_was_synced(
     lost: bool,
 ) -> None:
     """Goal: whatever the unsynced end of the log holds, the store opens with all writes before it;
-    and it says so if writes that were synced are missing. Method: damage a crashed store's log.
+    and it says so if writes that were synced are missing, and keeps that log. Method: damage a
+    crashed store's log.
     """
     path = tmp_path / "s"
     shutil.copytree(crashed.path, path)
     log = max(path.glob("*.log"), key=lambda file: file.stat().st_size)
-    log.write_bytes(damage(log.read_bytes(), crashed.synced_bytes))
+    log.write_bytes(damaged := damage(log.read_bytes(), crashed.synced_bytes))
     for _ in range(2):
         store = RocksStore(path, LOG, StoreMemory())
         rows = store.scan("data", b"", b"\xff", rows_max=99)
@@ -233,6 +235,8 @@ async def test_a_store_opens_after_a_power_failure_and_knows_what_was_synced(
     await store.close()
     store = RocksStore(path, LOG, StoreMemory())
     assert not store.lost_writes, "who wrote since then has accepted the loss"
+    kept_logs = [file.read_bytes() for file in path.glob(f"*{KEPT_SUFFIX}")]
+    assert kept_logs.count(damaged) == (lost and len(damaged) >= crashed.synced_bytes)
     assert store.get("data", b"new") == b"v"
     await store.close()
 
