@@ -105,6 +105,11 @@ class MetadataCache:
             )
         self._identity = Identity(self.cluster_name, fingerprint, self.me)
 
+    def stores_generation_of(self, node: PlainNodeId) -> int:
+        """The newest generation that the stores of that node are known to have seen."""
+        member = self.nodes.value.node(node)
+        return member.stores_generation if member is not None else 0
+
     # ------------------------------------------------------------ objects
 
     def version_of(self, kind: MetadataKind) -> Version:

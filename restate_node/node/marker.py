@@ -67,7 +67,8 @@ def read_marker(
         marker = msgspec.json.decode(raw, type=ClusterMarker)
     except UNDECODABLE:
         raise MarkerError(
-            f"{directory}/{MARKER_FILE} cannot be read: restore it, or use another base-dir"
+            f"{directory}/{MARKER_FILE} cannot be read: remove it if the directory belongs to "
+            "this node, or use another base-dir"
         ) from None
     if marker.node_name is None and not any(map(disk.exists, OWN_STORES)):
         raise _written_by_restate(directory)

@@ -28,10 +28,12 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient, MetadataRejected
 from restate_node.cluster.metadata_sync import MetadataSync
 from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.router import Reply
 from restate_node.node import boot
 from restate_node.node.disk_watch import DiskWatch
 from restate_node.node.fabric_setup import open_fabric
+from restate_node.node.generations import record_generation
 from restate_node.node.ingress.parts import IngressParts
 from restate_node.node.ingress.supervisor import IngressSupervisor
 from restate_node.node.marker import MarkerOfMember, read_marker
@@ -103,6 +105,7 @@ class Node:
         ports.disk.lock()
         name = str(options.node_name)
         marker = read_marker(ports.disk, options.cluster_name, name, directory)
+        self._generations = StoreGenerations(ports.disk)
         self.disk_watch = DiskWatch(ports.disk, ports.clock)
         self.cache = MetadataCache(options.cluster_name)
         if marker is not None and marker.cluster_fingerprint:
@@ -257,12 +260,19 @@ class Node:
         return membership
 
     async def _start_log_server(self) -> None:
+        """A node whose log server cannot start records no generation: it may have been given the
+        wrong disk, and the right one must still be current when it returns.
+        """
+        clock, generations = self.ports.clock, self._generations
         if not self.has_role(Role.LOG_SERVER):
+            await record_generation(generations, self.cache, self.client, clock)
             return
         store = await when_there_is_space(lambda: LogStore.open(self.ports.disk))
-        clock = self.ports.clock
         repairable = self.options.log_server.repair_after_data_loss
-        mode = await prepare(store, self.cache, self.client, clock, repairable=repairable)
+        mode = await prepare(
+            store, self.cache, self.client, clock, generations, repairable=repairable
+        )
+        await record_generation(generations, self.cache, self.client, clock)
         self.log_server = LogServer(store, self.fabric, clock, self.tasks)
         self.log_server.start(mode)
         self._repaired = RepairedLogServer(self.log_server, store, self.cache, self.client, clock)
@@ -510,6 +520,7 @@ class Node:
             self.ports.stream(),
             self.tasks,
             knows_cluster=self._was_provisioned,
+            generations=self._generations,
             meters=self.ports.meters,
         )
 

@@ -130,7 +130,9 @@ class Host:
     excuses: int = 0
     """The number of reasons for its errors and exits: an injected disk fault, an operator."""
     has_lost_store: bool = False
-    """Its log server's database is gone: it may never serve again, and it must say so and end."""
+    """Its log store is gone, or an older copy: it may never serve again, and it must say so and
+    end.
+    """
     life: NodeLife | None = None
     incarnation: Incarnation | None = None
     node: Node | None = None

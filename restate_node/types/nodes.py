@@ -159,6 +159,10 @@ class Node:
     metadata_server_state: MetadataServerState = MetadataServerState.PROVISIONING
     worker_state: WorkerState = WorkerState.PROVISIONING
     binary_version: str | None = None
+    stores_generation: int = 0
+    """Its stores have seen at least this generation (`cluster.store_generations`). Since format 3.
+    Release 0.2.0 keeps the field, and other writers may drop it: both are safe.
+    """
 
     @property
     def id(self) -> PlainNodeId:

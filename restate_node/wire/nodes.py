@@ -60,6 +60,7 @@ class _Node(msgspec.Struct):
     metadata_server_config: _MetadataServer | None = None
     worker_config: _Worker | None = None
     binary_version: str | UnsetType | None = UNSET
+    stores_generation: U32 | UnsetType = UNSET
 
 
 class _Entry(msgspec.Struct):
@@ -104,10 +105,10 @@ def _newer_release(data: bytes) -> str | None:
         entries = [entry for _, entry in decode_shape(data, _Releases).nodes]
     except CodecError:
         return None
-    told = [
+    versions = [
         entry.node.binary_version or "" for entry in entries if isinstance(entry, _ReleaseEntry)
     ]
-    newest = max(told, key=format_of, default="")
+    newest = max(versions, key=format_of, default="")
     reason = objection(format_of(newest), newest.partition("+")[0])
     return reason and f"the nodes configuration of the cluster has {reason}"
 
@@ -156,6 +157,7 @@ def _node(entry: _Entry | Literal["Tombstone"]) -> Node | Tombstone:
         metadata_server_state=metadata_server.metadata_server_state,
         worker_state=(shape.worker_config or _Worker()).worker_state,
         binary_version=shape.binary_version or None,
+        stores_generation=shape.stores_generation or 0,
     )
 
 
@@ -174,5 +176,6 @@ def _entry(node: Node | Tombstone) -> _Entry | Literal["Tombstone"]:
             metadata_server_config=_MetadataServer(node.metadata_server_state),
             worker_config=_Worker(node.worker_state),
             binary_version=UNSET if node.binary_version is None else node.binary_version,
+            stores_generation=node.stores_generation or UNSET,
         )
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from restate_node.node.config.resolution import resolve
@@ -52,6 +52,10 @@ class NodeWorld:
     def kill(self, name: str) -> None:
         self.nodes.pop(name)
         self.loop.kill(self._lives[name], Death.KILLED)
+
+    async def run(self, name: str, work: Coroutine[Any, Any, Any]) -> Any:
+        """Run it as that node's process."""
+        return await self.loop.spawn(self._lives[name], work)
 
     async def ready(self, *names: str) -> None:
         await self.until(

@@ -218,7 +218,10 @@ def test_a_metadata_server_that_lost_synced_entries_does_not_vote() -> None:
         for _ in range(2):
             world.start("node-1")
             await world.until(lambda: "node-1" in world.causes)
-            assert "must not vote: restore its directory" in world.causes["node-1"].reason
+            assert (
+                "must not vote: if the metadata cluster has other members"
+                in world.causes["node-1"].reason
+            )
             world.kill("node-1")
 
     run(scenario)

@@ -13,10 +13,10 @@ from restate_node.runtime.simulated.substitution import Substitution, substitute
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
-from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble
+from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble, Rollback
 from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.run import Report, RunOptions, run_seed
-from restate_node.sim.scenario import MANY_PARTITIONS, Pace, Scenario, SnapshotPolicy
+from restate_node.sim.scenario import MANY_PARTITIONS, Losses, Pace, Scenario, SnapshotPolicy
 from restate_node.sim.world import WorldOptions
 from restate_node.types.options.choices import DurabilityMode
 
@@ -135,6 +135,11 @@ OCCASIONS = {
         WorldOptions(partitions=MANY_PARTITIONS, scenario=Scenario(quiet_seconds=42)),
         Budget(seconds=7),
         (Crash(1, "n2", Death.KILLED, 5.0),),
+    ),
+    "older-copy-serves": (
+        WorldOptions(scenario=Scenario(losses=Losses.STORE)),
+        Budget(seconds=12),
+        (Rollback(2, "n1", 3.0, is_whole=True),),
     ),
     "import-short-file": (
         WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),

@@ -8,7 +8,8 @@ disk.
     gone, disabled   serve nothing new         serve             refuse
     data-loss        refuse                    refuse            refuse
 
-If a store has lost writes that were synced, its marker is removed, and it counts as lost.
+If a store has lost writes that were synced, its marker is removed, and it counts as lost. If it is
+an older copy of itself (`cluster.store_generations`), the state changes to data-loss first.
 
 An operator who wants to repair the server sets `log-server.repair-after-data-loss` beforehand. Then
 data loss does not end the start. The state still changes to data-loss, but the server stays up. It
@@ -23,7 +24,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log.storage_marker import StorageMarker
+from restate_node.types.log.storage_marker import RESTORE_ADVICE, StorageMarker
 from restate_node.types.nodes import StorageState
 
 
@@ -89,8 +90,10 @@ def decide_start(
 
 
 def data_loss_text(me: PlainNodeId) -> str:
-    """The error text for lost data. Operators search for it, so it must not change."""
+    """The error text for lost data. Operators search for it, so its beginning must not change."""
     return (
         f"Node cannot start a log-server on N{me}, it has detected that it has lost its data. "
-        "storage-state is `data-loss`"
+        "storage-state is `data-loss`. To copy the records from other log servers, start the "
+        "node with log-server.repair-after-data-loss = true, and run `restatectl replicated-loglet "
+        f"repair --node N{me}`; without other log servers, {RESTORE_ADVICE}"
     )

@@ -41,6 +41,7 @@ from restate_node.types.ids import (
     loglet_segment,
 )
 from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.storage_marker import RESTORE_ADVICE
 from restate_node.types.messages.log import StoredRun
 
 DATA: Final = "data"
@@ -49,6 +50,10 @@ DIRECTORY: Final = "log-store"
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
 SCAN_ROWS_MAX: Final = 512
 ENDED_LOGS_MAX: Final = 1_000_000
+REPLACE_ADVICE: Final = (
+    f"if other log servers have the records, move the directory {DIRECTORY} away, and start the "
+    f"node: it then says how to repair it; otherwise {RESTORE_ADVICE}"
+)
 
 _DATA_KEY = struct.Struct(">QI")
 _VALUE_HEAD = struct.Struct("<II")
@@ -129,10 +134,7 @@ class LogStore:
         try:
             return LogStore(disk.open_store(DIRECTORY, options))
         except StoreDamaged as error:
-            raise StoreError(
-                f"{error}: restore the directory {DIRECTORY} of this node, or move it away: the "
-                "node then starts as a log server that has lost its data"
-            ) from error
+            raise StoreError(f"{error}: {REPLACE_ADVICE}") from error
 
     def load(self, loglet: LogletId) -> LogletState:
         """The stored state of a loglet, or a new one if there is none."""
@@ -260,13 +262,13 @@ def _decode_sound_run(key: bytes, value: bytes) -> DecodedRun | None:
 
 def _decode_run(key: bytes, value: bytes) -> DecodedRun:
     if len(key) != _DATA_KEY.size or len(value) < _BODY_FROM:
-        raise CorruptStore(f"the log store holds a malformed row {key.hex()}; restore this node")
+        raise CorruptStore(f"the log store holds a malformed row {key.hex()}: {REPLACE_ADVICE}")
     _, first = _DATA_KEY.unpack(key)
     known_tail, count = _VALUE_HEAD.unpack_from(value)
     run = StoredRun(LogletOffset(first), count, value[_BODY_FROM:])
     expected = _CHECKSUM.unpack_from(value, _VALUE_HEAD.size)[0]
     if _checksum(key, value[: _VALUE_HEAD.size], run.body) != expected:
-        raise CorruptStore(f"the log store holds a damaged row {key.hex()}; restore this node")
+        raise CorruptStore(f"the log store holds a damaged row {key.hex()}: {REPLACE_ADVICE}")
     return LogletOffset(known_tail), run
 
 

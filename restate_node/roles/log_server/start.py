@@ -14,6 +14,7 @@ import structlog
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataUnavailable
+from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.protocol.log.storage_start import (
     AwaitRepair,
     LostData,
@@ -22,8 +23,8 @@ from restate_node.protocol.log.storage_start import (
     Serve,
     decide_start,
 )
-from restate_node.roles.log_server.log_store import LogStore
-from restate_node.runtime.ports import Clock
+from restate_node.roles.log_server.log_store import DIRECTORY, REPLACE_ADVICE, LogStore
+from restate_node.runtime.ports import Clock, StoreDamaged
 from restate_node.types.data_format import NewerFormat, objection
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.storage_marker import StorageMarker, decode_marker, encode_marker
@@ -52,6 +53,7 @@ async def prepare(
     cache: MetadataCache,
     client: MetadataClient,
     clock: Clock,
+    generations: StoreGenerations,
     *,
     repairable: bool = False,
 ) -> StartMode:
@@ -61,7 +63,7 @@ async def prepare(
     me = cache.me
     assert me is not None, "a log server starts after its node has joined"
     member = _member(cache.nodes.value, me)
-    marker = _marker(store.marker())
+    marker = _marker(store)
     if marker is not None and marker.id == me.id and store.store.lost_writes:
         logger.error(
             "the disk has lost records that this log server had stored durably: it must not answer "
@@ -71,6 +73,16 @@ async def prepare(
         await store.forget_marker()
         marker = None
     state = member.storage_state
+    generations.learn(member.stores_generation)
+    if marker is None:
+        await generations.record(DIRECTORY, me.generation)
+    elif marker.id == me.id and generations.is_behind(DIRECTORY):
+        logger.error("log store has lost records", reason=generations.behind_text(DIRECTORY))
+        if state in (StorageState.READ_WRITE, StorageState.READ_ONLY):
+            state = StorageState.DATA_LOSS
+            await _set_state(cache, client, clock, state)
+        # Only now: after a crash, either the number or the state must still show the loss.
+        await generations.record(DIRECTORY, me.generation)
     decision = decide_start(me.id, member.name, state, marker, repairable=repairable)
     match decision:
         case Serve():
@@ -78,14 +90,14 @@ async def prepare(
         case ProvisionStorage(write_marker):
             if write_marker:
                 await write_own_marker(store, me, clock)
-            await _set_state(cache, client, clock, me, StorageState.READ_WRITE)
+            await _set_state(cache, client, clock, StorageState.READ_WRITE)
             return StartMode.WHOLE
         case LostData(error):
             logger.warning(
                 f"Detected data loss for log-server of my node N{me.id}. The log-server marker is "
                 f"missing, storage-state was {state.value}, will transition into `data-loss`"
             )
-            await _set_state(cache, client, clock, me, StorageState.DATA_LOSS)
+            await _set_state(cache, client, clock, StorageState.DATA_LOSS)
             if error is not None:
                 raise CannotStart(error)
         case AwaitRepair():
@@ -108,15 +120,20 @@ async def _set_state(
     cache: MetadataCache,
     client: MetadataClient,
     clock: Clock,
-    me: GenerationalNodeId,
     state: StorageState,
 ) -> None:
-    """Write the storage state. If the metadata store has no leader, as during the start of a
-    cluster, wait for it.
+    await update_me_patiently(cache, client, clock, lambda node: replace(node, storage_state=state))
+
+
+async def update_me_patiently(
+    cache: MetadataCache, client: MetadataClient, clock: Clock, change: Callable[[Node], Node]
+) -> None:
+    """`update_me`. If the metadata store has no leader, as during the start of a cluster, wait for
+    it.
     """
     while True:
         try:
-            await update_me(cache, client, clock, lambda node: replace(node, storage_state=state))
+            await update_me(cache, client, clock, change)
         except MetadataUnavailable as error:
             logger.warning("log server waiting for the metadata store", reason=str(error))
         else:
@@ -157,15 +174,13 @@ def _member(configuration: NodesConfiguration, me: GenerationalNodeId) -> Node:
     return member
 
 
-def _marker(raw: bytes | None) -> StorageMarker | None:
-    if raw is None:
-        return None
+def _marker(store: LogStore) -> StorageMarker | None:
     try:
+        if (raw := store.marker()) is None:
+            return None
         marker = decode_marker(raw)
-    except ValueError as error:
-        raise CannotStart(
-            f"{error}: restore the node's log-store, or wipe it to start anew"
-        ) from None
+    except (ValueError, StoreDamaged) as error:
+        raise CannotStart(f"the log store is damaged ({error}): {REPLACE_ADVICE}") from None
     if (reason := objection(marker.format)) is not None:
         raise NewerFormat(f"the log store of this node has {reason}")
     return marker

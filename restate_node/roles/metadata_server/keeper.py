@@ -5,6 +5,7 @@
     leader                                    -> write the members to the nodes configuration
     member that was removed unnoticed         -> retire: campaign no more
     leader of a group that was replaced       -> stop serving
+    older copy of the storage                 -> stop serving
 
 It checks after each change, and a few times per second anyway: a check is only a comparison.
 """
@@ -16,7 +17,7 @@ from typing import Final
 import structlog
 
 from restate_node.roles.metadata_server.member import Member
-from restate_node.roles.metadata_server.registry import left_behind_text, reconciled, wants_to_join
+from restate_node.roles.metadata_server.registry import reconciled, wants_to_join
 from restate_node.roles.metadata_server.replica import Replica, Unserved
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
@@ -73,10 +74,11 @@ class MembershipKeeper:
     async def _look(self) -> None:
         server = self._server
         me = server.cache.nodes.value.by_name(server.node_name)
-        if me is None:
-            return
-        server.check_owner(me.id)
-        if server.is_left_behind:
+        if me is not None:
+            server.check_owner(me.id)
+        if server.replica and not server.is_current(0 if me is None else me.stores_generation):
+            await server.give_up_as_older_copy()
+        if me is None or server.refusal is not None:
             return
         replica = server.replica
         if replica is None:
@@ -161,9 +163,8 @@ class MembershipKeeper:
     async def join(self, *, automatic: bool) -> MembershipReply:
         """Ask servers until the leader has answered, or none is left."""
         server, replica = self._server, self._server.replica
-        if server.is_left_behind:
-            text = left_behind_text("this node")
-            return MembershipReply(MembershipVerdict.FORBIDDEN, text)
+        if server.refusal is not None:
+            return MembershipReply(MembershipVerdict.FORBIDDEN, server.refusal)
         if replica is None:
             text = "the node has not joined the cluster yet: provision it or wait"
             return MembershipReply(MembershipVerdict.REFUSED, text)

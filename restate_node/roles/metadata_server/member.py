@@ -16,6 +16,9 @@ Applied values go into this node's metadata cache at once, so that new versions 
 frames. At the start, the stored state fills the cache with the addresses of the other members: the
 server needs them to elect a leader.
 
+A storage that is an older copy of itself (`cluster.store_generations`) takes no part in the group.
+The node goes on as a client of the other members.
+
 `keeper` moves it between these phases, and `service` adds the answers to requests.
 """
 
@@ -30,23 +33,33 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache
+from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.metadata_kv import encode_command
 from restate_node.protocol.raft.ready import RestoredState
+from restate_node.protocol.raft.recovery import stored_members
 from restate_node.roles.metadata_server.raft_transport import RaftTransport
 from restate_node.roles.metadata_server.recovery import (
     RecoveryPlan,
     RecoveryRefused,
     newest_copies,
     plan_recovery,
+    replayed,
 )
 from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding, standing_of
 from restate_node.roles.metadata_server.registry import (
     left_behind_text,
 )
 from restate_node.roles.metadata_server.replica import Replica
-from restate_node.roles.metadata_server.storage import RaftStorage, StorageMark
+from restate_node.roles.metadata_server.storage import (
+    DIRECTORY,
+    EMPTY_ADVICE,
+    REPLACE_ADVICE,
+    CorruptMetadata,
+    RaftStorage,
+    StorageMark,
+)
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
@@ -113,6 +126,7 @@ class Member:
         *,
         knows_cluster: bool = False,
         meters: Meters | None = None,
+        generations: StoreGenerations | None = None,
     ) -> None:
         """`knows_cluster`: the node's own records say that its cluster was provisioned, so that a
         lost database is not taken for a new node's.
@@ -129,12 +143,14 @@ class Member:
         self._tasks = tasks
         self._knows_cluster = knows_cluster
         self._meters = meters or Meters()
+        self._generations = generations or StoreGenerations(disk)
         self._storage: RaftStorage | None = None
         self._mark = StorageMark(0)
         self._founding = asyncio.Lock()
         self._running: asyncio.Task[None] | None = None
         self._transport: RaftTransport | None = None
-        self._gave_up = False
+        self.refusal: str | None = None
+        """Why this storage must not serve the group, and what to do. None if it may."""
         self._last_applied: dict[MetadataKind, bytes] = {}
         self._in_flight = asyncio.Semaphore(options.request_queue_length)
         self.changed = asyncio.Event()
@@ -157,9 +173,14 @@ class Member:
             self._knows_cluster = True
             self.cache.bind_fingerprint(self._mark.identity.fingerprint)
         self._storage = storage
-        if self.is_left_behind:
-            logger.error(left_behind_text("This node"))
-        elif self._mark.node is not None:
+        if self._mark.node is None:
+            if self._knows_cluster:
+                logger.warning("metadata store empty", advice=EMPTY_ADVICE)
+        elif self._mark.left_behind_at_millis:
+            self._refuse(left_behind_text("This node"))
+        elif self._generations.is_behind(DIRECTORY):
+            self._refuse_older_copy(self._mark.node, stored.raft)
+        else:
             self._run_replica(self._mark.node, stored.raft)
 
     async def hand_over(self, timeout_s: float = 2.0) -> None:
@@ -174,13 +195,12 @@ class Member:
 
     def _run_replica(self, me: PlainNodeId, restored: RestoredState) -> Replica:
         assert self._storage is not None and self.replica is None
-        storage_id = self._mark.created_at_millis
         replica = Replica(
-            me, storage_id, self._storage, restored, self.options, self.rng, self._applied
+            me, self.storage_id, self._storage, restored, self.options, self.rng, self._applied
         )
         self._transport = RaftTransport(
             me,
-            storage_id,
+            self.storage_id,
             self.address,
             self.fabric,
             self.cache,
@@ -188,6 +208,8 @@ class Member:
             lambda: replica.members,
             replica.receive,
             self._leave_behind,
+            self.is_current,
+            _undecided_generations(restored),
         )
         replica.attach(self._transport.send, self.changed.set)
         self.replica = replica
@@ -290,7 +312,9 @@ class Member:
         """The node has joined a cluster: become a standby that can be added. Raises StoreError."""
         assert self._storage is not None and self.replica is None
         async with self._founding:
-            if self.replica is None and not self.is_left_behind:
+            if self.replica is None and self.refusal is None:
+                assert self.cache.me is not None, "the node has joined"
+                await self._generations.record(DIRECTORY, self.cache.me.generation)
                 identity = ClusterIdentity(self.cache.cluster_name, self.cache.fingerprint)
                 created = self._mark.created_at_millis
                 self._mark = StorageMark(created, me, identity)
@@ -307,12 +331,48 @@ class Member:
                 "give the node its own data directory"
             )
 
-    # ------------------------------------------------------------ recovery
+    # ------------------------------------------------------------ storages that must not serve
 
-    @property
-    def is_left_behind(self) -> bool:
-        """A recovery has continued the group without this storage, which must not serve it now."""
-        return self._gave_up or self._mark.left_behind_at_millis > 0
+    def is_current(self, generation: int) -> bool:
+        """Whether this storage has seen that generation of its node, and all that were named
+        before. If not, the keeper stops the replica.
+        """
+        self._generations.learn(generation)
+        if is_behind := self._generations.is_behind(DIRECTORY):
+            self.changed.set()
+        return not is_behind
+
+    async def give_up_as_older_copy(self) -> None:
+        """Stop serving: the storage has missed a generation."""
+        async with self._founding:
+            await self._give_up(self._older_copy_text())
+
+    async def give_up(self) -> None:
+        """Stop serving until the next start: the group continues without this storage."""
+        await self._give_up(left_behind_text("This node"))
+
+    async def _give_up(self, reason: str) -> None:
+        if self.replica is not None:
+            self._refuse(reason)
+            await self._stop_replica()
+
+    def _refuse(self, reason: str) -> None:
+        self.refusal = reason
+        logger.error("metadata server does not vote", reason=reason)
+
+    def _refuse_older_copy(self, me: PlainNodeId, restored: RestoredState) -> None:
+        """Raises CorruptMetadata if the storage knows no other member: the node would not start."""
+        if set(stored_members(restored).created_at_millis) == {me}:
+            raise CorruptMetadata(self._older_copy_text())
+        self._refuse(self._older_copy_text())
+        decided = replayed(restored, restored.hard_state.commit)
+        if (nodes := decided.get(NODES_CONFIGURATION_KEY)) is not None:
+            self._applied(NODES_CONFIGURATION_KEY, nodes)  # for the addresses of the others
+
+    def _older_copy_text(self) -> str:
+        return f"{self._generations.behind_text(DIRECTORY)}, so it must not vote: {REPLACE_ADVICE}"
+
+    # ------------------------------------------------------------ recovery
 
     async def recovery_standing(self) -> RecoveryStanding:
         """Whether the group may be continued from this member. Raises RecoveryRefused."""
@@ -386,13 +446,6 @@ class Member:
             return False
         return self.replica.members.recovered_at_millis < recovered_at_millis
 
-    async def give_up(self) -> None:
-        """Stop serving until the next start: the group continues without this storage."""
-        if self.replica is not None:
-            self._gave_up = True
-            logger.error(left_behind_text("This node"))
-            await self._stop_replica()
-
     # ------------------------------------------------------------ founding
 
     async def _found_locked(self, command: Provision) -> Provisioned | Rejected:
@@ -406,6 +459,7 @@ class Member:
         entry = Entry(Index(1), Term(1), EntryKind.NORMAL, encode_command(command))
         hard_state = HardState(Term(1), found, Index(1))
         snapshot = Snapshot(SnapshotMeta(members=members))
+        await self._generations.record(DIRECTORY, 1)
         await self._storage.found(mark, snapshot, hard_state, entry)
         self._mark = mark
         self._knows_cluster = True
@@ -437,3 +491,17 @@ class Member:
         if value is None:
             return NodesConfiguration(Version(0), self.cache.cluster_name)
         return decode_nodes_configuration(value.data)
+
+
+def _undecided_generations(restored: RestoredState) -> dict[PlainNodeId, int]:
+    """The generations of stores in entries that are not known to be committed, as after a power
+    failure. They count, because a node proposes a generation only after its stores have it.
+    """
+    if not restored.entries or restored.entries[-1].index <= restored.hard_state.commit:
+        return {}
+    value = replayed(restored).get(NODES_CONFIGURATION_KEY)
+    try:
+        members = () if value is None else decode_nodes_configuration(value.data).members()
+    except CodecError:
+        return {}
+    return {member.id: member.stores_generation for member in members}

@@ -14,13 +14,16 @@ of sender and receiver. The receiver drops a message for another storage, and a 
 storage than that of the member. It accepts requests of a *newer* storage: a node leads or campaigns
 only if its members know it by that storage, so the receiver's list of members is outdated.
 
+An older copy of a storage has the right id, but has lost votes, too. So each message also names the
+generation that the receiver's storage must have seen, and a storage that has not receives nothing.
+
 A new member may get a message of a leader that is in no nodes configuration that it knows. So the
 envelope contains the address for the reply.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -61,6 +64,8 @@ _decoder: msgspec.msgpack.Decoder[RaftMessage] = msgspec.msgpack.Decoder(RaftMes
 Deliver = Callable[[RaftMessage], None]
 LeftBehind = Callable[[int], None]
 """Called with the time at which another member recovered the group."""
+IsCurrent = Callable[[int], bool]
+"""Whether this storage has seen that generation of its node, and all that were named before."""
 
 
 @dataclass(slots=True)
@@ -86,8 +91,12 @@ class RaftTransport:
         members: Callable[[], Members],
         deliver: Deliver,
         left_behind: LeftBehind,
+        is_current: IsCurrent,
+        generations: Mapping[PlainNodeId, int],
     ) -> None:
-        """Serves the two message types until it is closed."""
+        """Serves the two message types until it is closed. `generations` are those of the stores
+        of other nodes that the cache may not know yet.
+        """
         self._me = me
         self._storage = storage
         self._address = address
@@ -97,6 +106,8 @@ class RaftTransport:
         self._members = members
         self._deliver = deliver
         self._left_behind = left_behind
+        self._is_current = is_current
+        self._generations = generations
         self._storages: dict[PlainNodeId, int] = {}
         self._addresses: dict[PlainNodeId, str] = {}
         self._assemblies: dict[PlainNodeId, _Assembly] = {}
@@ -129,7 +140,10 @@ class RaftTransport:
             return None
         members = self._members()
         group = members.recovered_at_millis if len(members) else None
-        return RaftRoute(self._me, self._storage, storage, self._address, group)
+        generation = max(
+            self._cache.stores_generation_of(receiver), self._generations.get(receiver, 0)
+        )
+        return RaftRoute(self._me, self._storage, storage, self._address, group, generation)
 
     def _storage_of(self, node: PlainNodeId) -> int | None:
         """The node's newest known storage. The id of a storage is the time of its creation."""
@@ -215,6 +229,8 @@ class RaftTransport:
         if message.sender != sender or (peer.node is not None and peer.node.id != sender):
             return False
         if route.receiver_storage != self._storage or not self._is_of_our_group(route):
+            return False
+        if not self._is_current(route.receiver_generation):
             return False
         member = self._members().created_at_millis.get(sender)
         if member is not None and not _may_speak(member, route.sender_storage, message):

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Final, assert_never
 
 from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache
@@ -75,12 +76,13 @@ class RecoveryPlan:
         return ", ".join(plain_text(node) for node in sorted(self.former.created_at_millis))
 
 
-def replayed(restored: RestoredState) -> MetadataKv:
-    """The store after all entries that are here, decided or not."""
+def replayed(restored: RestoredState, last_index: float = inf) -> MetadataKv:
+    """The store after the entries up to that index; by default all, decided or not."""
     kv = MetadataKv()
     kv.restore(restored.snapshot.data)
     for entry in restored.entries:
-        if entry.index > restored.snapshot.meta.index and entry.kind is EntryKind.NORMAL:
+        is_wanted = restored.snapshot.meta.index < entry.index <= last_index
+        if is_wanted and entry.kind is EntryKind.NORMAL:
             kv.apply(entry.index, decode_command(entry.data))
     return kv
 

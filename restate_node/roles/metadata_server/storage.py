@@ -42,6 +42,7 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.steps import run_steps
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.storage_marker import RESTORE_ADVICE
 from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.raft import Entry, HardState, Index, Snapshot
 from restate_node.types.steps import pause_if_large
@@ -56,9 +57,13 @@ BUSY_RETRIES_MAX: Final = 600
 BUSY_PAUSE_S: Final = 0.05
 
 REPLACE_ADVICE: Final = (
-    f"restore its directory {DIRECTORY} from a backup; or, if the metadata cluster has other "
-    "members, remove this node from it with `restatectl metadata-server remove-node`, move the "
-    "directory away, start the node, and add it with `restatectl metadata-server add-node`"
+    "if the metadata cluster has other members, remove this node from it with `restatectl "
+    f"metadata-server remove-node`, move the directory {DIRECTORY} away, start the node, and add "
+    f"it with `restatectl metadata-server add-node`; otherwise {RESTORE_ADVICE}"
+)
+EMPTY_ADVICE: Final = (
+    f"this node belongs to a cluster, but its directory {DIRECTORY} is new. It waits for other "
+    f"metadata servers; if it was the only one, {RESTORE_ADVICE}"
 )
 
 _FORMAT: Final = "metadata-storage-1"
@@ -133,7 +138,7 @@ class RaftStorage:
         self._check_complete()
         try:
             return self._load()
-        except msgspec.MsgspecError as error:
+        except (msgspec.MsgspecError, StoreDamaged) as error:
             raise CorruptMetadata(
                 f"the metadata server's database cannot be read ({error}): {REPLACE_ADVICE}"
             ) from None

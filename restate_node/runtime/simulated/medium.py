@@ -16,6 +16,7 @@ Legal faults, and why:
     busy            compaction is behind; nothing was written
     damaged log     the end of what was synced is unreadable, too: the store is at an earlier state
                     and says so. Only by `damage_log`, for a copy that the replication can spare
+    older copy      an operator restores a backup of the disk, or of one store
     bit flip        silent corruption below the store's own checksums, or a bug above them; layers
                     that keep copies must notice and repair
 
@@ -33,7 +34,9 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import dataclass
+from typing import TypeVar
 
 from restate_node.runtime.ports import DiskSpace, StoreBusy, StoreError, StoreFull, StoreOptions
 from restate_node.runtime.simulated.checkpoints import CHECKPOINT_FILE, decode_rows, encode_rows
@@ -72,6 +75,17 @@ class FlippedBit:
     path: str
     family: str
     key: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class MediumCopy:
+    """The content of a disk at one time, as in a backup."""
+
+    stores: dict[str, StoreImage]
+    files: dict[str, bytes]
+
+
+_Content = TypeVar("_Content")
 
 
 def normal(path: str) -> str:
@@ -177,6 +191,23 @@ class SimMedium:
         assert self.stores[path].owner is None, f"{path} is in use"
         del self.stores[path]
         self.trace(f"has lost {path}")
+
+    def copy(self) -> MediumCopy:
+        """All that is on the disk. Only while no process uses it."""
+        assert self.owner is None, "the disk is in use"
+        return MediumCopy(deepcopy(self.stores), dict(self.files))
+
+    def restore(self, copy: MediumCopy, path: str | None = None) -> None:
+        """Replace one directory, or all, by that of a copy. Only while no process uses the disk."""
+        assert self.owner is None, "the disk is in use"
+
+        def merged(now: dict[str, _Content], then: dict[str, _Content]) -> dict[str, _Content]:
+            kept = {name: now[name] for name in now if path and not is_below(name, path)}
+            return kept | {name: then[name] for name in then if not path or is_below(name, path)}
+
+        self.stores = merged(self.stores, deepcopy(copy.stores))
+        self.files = merged(self.files, copy.files)
+        self.trace(f"has an older copy of {path or 'everything'}")
 
     def damage_log(self, path: str) -> bool:
         """A store's log becomes unreadable from some synced batch on; False if it has none. Only

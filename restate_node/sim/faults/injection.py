@@ -31,7 +31,15 @@ from restate_node.sim.faults.nemesis import (
     Stall,
 )
 from restate_node.sim.faults.processes import ProcessKill
-from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble, Rot, StoreLoss
+from restate_node.sim.faults.rollback import roll_back
+from restate_node.sim.faults.storage import (
+    FullDisk,
+    ObjectFault,
+    ObjectTrouble,
+    Rollback,
+    Rot,
+    StoreLoss,
+)
 from restate_node.sim.faults.strain import SlowProcessor, WrongClock
 from restate_node.sim.history.events import FaultBegan, FaultEnded
 from restate_node.sim.history.recorder import Recorder
@@ -104,6 +112,8 @@ async def _strike(fault: Fault, world: World) -> None:
             await _fill_disk(fault, world.medium(fault.host))
         case Rot():
             world.rot(fault.host)
+        case Rollback():
+            await roll_back(fault, world)
         case StoreLoss():
             world.lose_store(fault.host)
             await asyncio.sleep(fault.seconds)

@@ -233,7 +233,7 @@ def plan_all(
     faults += plan_strain(streams.stream("nemesis/strain"), hosts, budget)
     faults += plan_kills(streams.stream("nemesis/processes"), hosts, budget, scenario.processes)
     for loss in storage:
-        if isinstance(loss, StoreLoss) and losses.random() < COMPANION_PROBABILITY:
+        if type(loss) is StoreLoss and losses.random() < COMPANION_PROBABILITY:
             faults.append(_companion(losses, loss, hosts, budget))
     return tuple(sorted(faults, key=lambda fault: fault.at))
 

@@ -5,6 +5,8 @@
     rot             bits of stored records flip, on one host of the run
     store loss      a log server's database is gone, or the newest of what was synced in it, on one
                     host of the run
+    rollback        in place of such a loss: the host returns with an older copy of its data, beside
+                    a host that was away meanwhile
 
 Rot and loss stay within the replication: they affect one host of a run, rot only damages records
 that others have, too, and the others keep their synced data. Two stores are lost only in a scenario
@@ -23,6 +25,7 @@ from restate_node.sim.faults.budget import Budget
 from restate_node.sim.scenario import Losses, Scenario
 
 ROTTEN_RECORDS_MAX: Final = 4
+ROLLBACK_PROBABILITY: Final = 0.4
 OBJECT_TROUBLES_MAX: Final = 3
 OBJECT_WEIGHTS: Final = (2, 2, 2, 2, 5, 2)
 """In the order of `ObjectFault`. Reads that end early without an error are hard to detect."""
@@ -82,6 +85,18 @@ class StoreLoss:
         return f"the log store of {self.host} is gone, host back after {self.seconds:.3f}s"
 
 
+@dataclass(frozen=True, slots=True)
+class Rollback(StoreLoss):
+    """`faults.rollback` has its steps."""
+
+    is_whole: bool
+    """The copy replaces the whole data directory, or else only the log store."""
+
+    def __str__(self) -> str:
+        what = "data directory" if self.is_whole else "log store"
+        return f"{self.host} restarts, and later returns with its former {what}"
+
+
 StorageFault: TypeAlias = ObjectTrouble | FullDisk | Rot | StoreLoss
 
 
@@ -108,7 +123,11 @@ def plan_storage(
         case Losses.STORE:
             at = losses.uniform(0.2, 0.8) * budget.seconds
             away = losses.uniform(0.1, 0.2) * budget.seconds
-            faults.append(StoreLoss(round(at, 3), losses.choice(list(hosts)), round(away, 3)))
+            loss = round(at, 3), losses.choice(list(hosts)), round(away, 3)
+            is_rollback = losses.random() < ROLLBACK_PROBABILITY
+            faults.append(
+                Rollback(*loss, losses.random() < 0.7) if is_rollback else StoreLoss(*loss)
+            )
     return faults
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.protocol.log.quorum import FMajority, NodesetChecker
 from restate_node.protocol.log.read_cursor import Gap
 from restate_node.protocol.partition import tables
@@ -78,3 +79,9 @@ def data_loss_node_authoritative(
 def rot_unnoticed(*_: object) -> int:
     """Stored records are read back without a look at their checksums (L7)."""
     return 0
+
+
+@mutant(StoreGenerations, "is_behind")
+def older_copy_serves(*_: object) -> bool:
+    """A node votes, and answers for the log, with an older copy of its stores (L1, L2, M4)."""
+    return False

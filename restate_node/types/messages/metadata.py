@@ -122,6 +122,10 @@ class RaftRoute(msgspec.Struct, frozen=True, array_like=True):
     """The mark of the group whose entries the sender has. None if it has no entries: such a sender
     waits to be added, accepts messages of every group, and only sends replies.
     """
+    receiver_generation: int = 0
+    """The receiver's storage must have seen this generation of its node, or it is an older copy.
+    Since format 3. Earlier releases ignore it.
+    """
 
 
 class GroupRecovered(msgspec.Struct, frozen=True, array_like=True):

@@ -151,7 +151,7 @@ def test_what_nodes_know_better_is_taken_from_them() -> None:
 
 def fenced(machine: Machine) -> bool:
     assert machine.server is not None
-    return machine.server.is_left_behind
+    return "continued without it" in (machine.server.refusal or "")
 
 
 def is_retired(machine: Machine) -> bool:
@@ -177,7 +177,7 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
             await world.until(lambda: fenced(n1) or is_retired(n1))
             await world.until(lambda: fenced(n3) or is_retired(n3))
             assert await world.run(n1, n1.client.get("key")) == value(2)
-        said = [line["event"] for line in lines if line["log_level"] == "error"]
+        said = [line["reason"] for line in lines if line["log_level"] == "error"]
         assert len(said) == fenced(n1) + fenced(n3)
         assert all("continued without it" in line for line in said)
         for machine in (n1, n3):

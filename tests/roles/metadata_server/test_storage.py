@@ -160,7 +160,7 @@ def test_damage_is_reported_with_the_way_out() -> None:
         batch = store.batch()
         batch.put(LOG, (1).to_bytes(8, "big"), b"garbage")
         store.write(batch)
-        with pytest.raises(CorruptMetadata, match="move the directory away"):
+        with pytest.raises(CorruptMetadata, match=r"move the directory .* away"):
             RaftStorage(store).load()
 
     simulate(1, main)

@@ -1,0 +1,91 @@
+"""Finds stores that were replaced by older copies of themselves.
+
+Such a store has forgotten votes and records that it had confirmed, but looks sound. With a node
+that was away meanwhile it forms a majority that never saw them. So each start leaves its generation
+in three places, in this order:
+
+    1. in each store        log-store/GENERATION, replicated-metadata-server/GENERATION
+    2. beside the stores    GENERATION, db/GENERATION
+    3. in the cluster       `Node.stores_generation` of the nodes configuration
+
+A store is *behind* if its number is lower than one of 2 or 3. That never happens by a crash,
+because of the order, and because no number ever decreases. Earlier releases write none of the
+numbers.
+
+A copy of the current generation looks like the original, and so does one whose later generations
+are known only to nodes that are down.
+
+Partition stores need no number of their own: they read what they lack from the log.
+
+`node.generations` writes the numbers. The log server and the metadata server each ask before they
+serve, and the metadata server also before each message of another member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from restate_node.runtime.full_disk import when_there_is_space
+from restate_node.runtime.ports import Disk
+
+FILE: Final = "GENERATION"
+_PARTITIONS: Final = "db"
+
+
+class StoreGenerations:
+    """The numbers of one data directory. A store is named by its directory."""
+
+    def __init__(self, disk: Disk) -> None:
+        """Raises StoreError."""
+        self._disk = disk
+        self._stores: dict[str, int] = {}
+        self._required = max(self._read(FILE), self._read(f"{_PARTITIONS}/{FILE}"))
+
+    def learn(self, generation: int) -> None:
+        """The cluster knows that all stores of this node have seen this generation."""
+        self._required = max(self._required, generation)
+
+    def is_behind(self, store: str) -> bool:
+        """Whether the store has missed a start. A new, empty store has missed all of them."""
+        return self._of(store) < self._required
+
+    def behind_text(self, store: str) -> str:
+        """The evidence, for operators."""
+        return (
+            f"the directory {store} is an older copy: it has seen generation {self._of(store)} of "
+            f"this node, which has run as generation {self._required}"
+        )
+
+    async def record(self, store: str, generation: int) -> None:
+        """Mark a store as current: it is sound, or empty, or the cluster has recorded its loss.
+        Waits while the disk is full. Raises StoreError.
+        """
+        number = max(generation, self._required)
+        if number > self._of(store):
+            await self._write(f"{store}/{FILE}", number)
+            self._stores[store] = number
+
+    async def record_start(self, stores: Iterable[str], generation: int) -> None:
+        """Steps 1 and 2, for those of the stores that exist. A store that is behind stays behind.
+        Waits while the disk is full. Raises StoreError.
+        """
+        for store in stores:
+            if self._disk.exists(store) and not self.is_behind(store):
+                await self.record(store, generation)
+        self.learn(generation)
+        await self._write(FILE, self._required)
+        if self._disk.exists(_PARTITIONS):
+            await self._write(f"{_PARTITIONS}/{FILE}", self._required)
+
+    def _of(self, store: str) -> int:
+        if store not in self._stores:
+            self._stores[store] = self._read(f"{store}/{FILE}")
+        return self._stores[store]
+
+    def _read(self, path: str) -> int:
+        text = (self._disk.read_file(path) or b"").strip()
+        return int(text) if text.isdigit() else 0
+
+    async def _write(self, path: str, number: int) -> None:
+        await when_there_is_space(lambda: self._disk.write_file(path, b"%d\n" % number))

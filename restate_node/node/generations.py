@@ -1,0 +1,32 @@
+"""Records the generation of a starting node in its stores, and then in the cluster.
+`cluster.store_generations` explains why.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.store_generations import StoreGenerations
+from restate_node.roles.log_server import log_store
+from restate_node.roles.log_server.start import update_me_patiently
+from restate_node.roles.metadata_server import storage
+from restate_node.runtime.ports import Clock
+
+STORES: Final = (log_store.DIRECTORY, storage.DIRECTORY)
+"""Also those of roles that the node does not have now: it may get them again."""
+
+
+async def record_generation(
+    generations: StoreGenerations, cache: MetadataCache, client: MetadataClient, clock: Clock
+) -> None:
+    """Waits for disk space and for the metadata store. Raises StoreError, CannotStart."""
+    assert cache.me is not None, "the node has joined"
+    generation = cache.me.generation
+    generations.learn(cache.stores_generation_of(cache.me.id))
+    await generations.record_start(STORES, generation)
+    await update_me_patiently(
+        cache, client, clock, lambda node: replace(node, stores_generation=generation)
+    )

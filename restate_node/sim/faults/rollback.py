@@ -1,0 +1,68 @@
+"""A host returns with an older copy of its data, at the worst moment:
+
+    host     ─ copied ─ restarts ───────── confirms records ─ power lost ─ restored ─────────
+    absent   ────────── learns of it ─ down ───────────────────────────────── starts ────────
+    others   ───────────────────────────── confirm records ── power lost ────────────── start
+
+`host` and `absent` are then a majority that has not seen those records. The node must notice it.
+It can only if `absent` knows of the restart, so otherwise the fault ends with that restart.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from restate_node.runtime.simulated.hosts import Death
+from restate_node.sim.faults.storage import Rollback
+from restate_node.sim.history.events import CopyDamaged
+from restate_node.sim.world import LOG_STORE, NodeLife, World
+
+LOOK_SECONDS: Final = 0.1
+LOOKS_MAX: Final = 30
+
+
+async def roll_back(fault: Rollback, world: World) -> None:
+    """Returns when all hosts are started again."""
+    host, medium = fault.host, world.medium(fault.host)
+    absent, *others = (name for name in world.hosts if name != host)
+    was_whole = _all_vote(world)
+    world.crash(host, Death.KILLED)
+    copy = medium.copy()
+    world.start(host)
+    if not was_whole or not await _all_learn_of_restart(world, host):
+        return
+    world.crash(absent, Death.POWER_LOST)
+    await asyncio.sleep(fault.seconds)
+    for name in (host, *others):
+        world.crash(name, Death.POWER_LOST)
+    medium.restore(copy, None if fault.is_whole else LOG_STORE)
+    world.machines[host].has_lost_store = True
+    world.recorder.add(CopyDamaged(world.recorder.now(), host, LOG_STORE))
+    world.start(host)
+    world.start(absent)
+    await asyncio.sleep(fault.seconds)
+    for name in others:
+        world.start(name)
+
+
+async def _all_learn_of_restart(world: World, host: str) -> bool:
+    for _ in range(LOOKS_MAX):
+        await asyncio.sleep(LOOK_SECONDS)
+        restarted = next((life for life in world.lives if life.host == host), None)
+        if restarted and _all_vote(world) and all(_knows(life, restarted) for life in world.lives):
+            return True
+    return False
+
+
+def _all_vote(world: World) -> bool:
+    servers = [life.node.metadata_server for life in world.lives]
+    groups = [server.replica.members for server in servers if server and server.replica]
+    return [len(members) for members in groups] == [len(world.hosts)] * len(world.hosts)
+
+
+def _knows(life: NodeLife, restarted: NodeLife) -> bool:
+    server, who = life.node.metadata_server, restarted.node.cache.me
+    assert server is not None and who is not None, "both are ready"
+    member = server.stored_nodes().node(who.id)
+    return member is not None and member.stores_generation == who.generation
