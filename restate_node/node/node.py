@@ -370,6 +370,10 @@ class Node:
     def services(self) -> Services:
         """What workers need to call services."""
         assert self.ports.services is not None, "a worker can call services"
+        running_max = self.options.worker.invoker.concurrent_invocations_limit
+        if self.options.worker.disable_scheduler:
+            logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
+            running_max = 0
         return Services(
             self.ports.services,
             self.cache.schema,
@@ -380,7 +384,7 @@ class Node:
             service_control,
             self.memory,
             self.cluster_format,
-            slots=Slots(self.shares.queued_runs_max),
+            slots=Slots(running_max, self.shares.queued_runs_max, self.cache.schema),
             meters=self.ports.meters,
             tracer=self.ports.tracer,
         )

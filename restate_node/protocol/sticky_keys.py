@@ -19,9 +19,10 @@ from typing import Final
 from restate_node.types.partition_keys import SERVICE_BUCKETS, partition_key_of_bucket
 
 SERIES_PER_LIMIT: Final = 16
-"""A partition runs a limited number of invocations at a time. A series is this many times shorter,
-so that slow calls do not wait on one partition while others are idle.
+"""A node runs a limited number of invocations at a time. A series is this many times shorter, so
+that slow calls do not wait on one node while others are idle.
 """
+SERIES_CALLS_MAX: Final = 64
 DRAWS_MAX: Final = 32
 
 
@@ -40,7 +41,7 @@ class StickyKeys:
     def __init__(
         self, distance: Callable[[int], Distance], rng: Random, concurrency_limit: int
     ) -> None:
-        self._series_calls = max(1, concurrency_limit // SERIES_PER_LIMIT)
+        self._series_calls = max(1, min(concurrency_limit // SERIES_PER_LIMIT, SERIES_CALLS_MAX))
         self._distance = distance
         self._rng = rng
         self._chosen: dict[str, tuple[Distance, int]] = {}

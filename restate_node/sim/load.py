@@ -8,7 +8,7 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.partition import invocation_index, value_table
-from restate_node.roles.worker.invoker import run, slots
+from restate_node.roles.worker.invoker import run
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.wire import service_pieces
@@ -59,7 +59,6 @@ class Load:
             # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
             limits.append(replaced(run, "SLOT_KEPT_MS_MAX", 55))
         if self.slots_max is not None:
-            limits.append(replaced(slots, "SLOTS_MAX", self.slots_max))
             limits.append(replaced(invocation_index, "IN_MEMORY_MAX", self.slots_max))
         if not self.has_large_values:
             return limits

@@ -417,8 +417,12 @@ def _worker_options(plain: WorkerOptions, scenario: Scenario) -> WorkerOptions:
             snapshot_interval_ms=policy.every_ms,
             num_retained=policy.retained,
         )
+    invoker = plain.invoker
+    if scenario.load is not None and scenario.load.slots_max is not None:
+        invoker = replace(invoker, concurrent_invocations_limit=scenario.load.slots_max)
     return replace(
         plain,
+        invoker=invoker,
         durability_mode=scenario.durability,
         trim_delay_interval_ms=scenario.trim_delay_ms,
         snapshots=snapshots,

@@ -21,6 +21,7 @@ from restate_node.types.data_format import HIGHEST_FORMAT, NewerFormat
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.log.storage_marker import StorageMarker, encode_marker
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState
+from restate_node.types.options.worker import WorkerOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from tests.node.node_world import NodeWorld, run
@@ -272,5 +273,17 @@ def test_one_process_per_data_directory() -> None:
         with pytest.raises(StoreLocked):
             disk.lock()
         assert node.ports.disk.read_file(MARKER_FILE) is not None
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("is_disabled", "slots"), [(False, 24_000), (True, 0)])
+def test_a_disabled_scheduler_has_no_slots(is_disabled: bool, slots: int) -> None:
+    """Goal: `worker.disable-scheduler` holds calls. How: the slots that the invokers get."""
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1", worker=WorkerOptions(disable_scheduler=is_disabled))
+        await world.ready("node-1")
+        assert world.nodes["node-1"].services().slots.shares.limit == slots
 
     run(scenario)

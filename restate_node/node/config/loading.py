@@ -34,7 +34,7 @@ from restate_node.node.config.resolution import (
 )
 from restate_node.node.config.sources import merged
 from restate_node.node.config.text import toml_text
-from restate_node.node.config.unused_keys import unused
+from restate_node.node.config.unused_keys import matches, unused
 from restate_node.node.config.values import parse
 from restate_node.node.config.variables import CONFIG_VARIABLE, variables
 from restate_node.types.nodes import Role
@@ -241,5 +241,6 @@ def _lowered(asked: NodeOptions, options: NodeOptions, given: Mapping[str, Any])
 
 def _unused(sources: _Sources) -> Iterator[str]:
     """One line about all keys that have no effect here."""
-    if found := "; ".join(unused(sources.written().keys() - known_keys())):
+    keys = sources.written().keys() - known_keys()
+    if found := "; ".join(unused(key for key in keys if not matches(key, restate_keys.MISSED))):
         yield f"known to Restate, no effect here: {found}"

@@ -60,6 +60,8 @@ FORMER_TABLES: Final = {"worker.invoker.retry-policy": "default-retry-policy"}
 
 MISSED: Final = (
     "admin.deployment-routing-headers",
+    "admin.query-engine.rate-limiting*",
+    "disable-prometheus",
     "ingress.kafka-clusters",
     "max-idempotency-retention",
     "max-journal-retention",

@@ -102,7 +102,6 @@ UNUSED: Final = {
         "*experimental-*",
         "admin.storage-accounting-update-interval",
         "disable-controlled-idempotent-sharding",
-        "worker.disable-scheduler",
         "worker.rule-book-poll-interval",
     ),
     "the node traces only invocations, and only over OTLP": (
@@ -110,7 +109,6 @@ UNUSED: Final = {
         "tracing-json-path",
         "tracing-runtime-endpoint",
     ),
-    "the node always serves /metrics": ("disable-prometheus",),
     "the node sends no telemetry": ("disable-telemetry",),
     "the node has no thread pool of this kind": ("default-thread-*", "tokio-console-*"),
 }

@@ -1,7 +1,7 @@
 """The runs of a partition that wait for a slot.
 
-    Mailer    1 2 3 4 5 6 …     services take turns: 1, a, 2, b, 3, 4 …
-    Greeter   a b               so the backlog of one service does not hold up the others
+    Mailer    1 2 3 4 5 6 …     one line for each service, so that the backlog of one service
+    Greeter   a b               does not hold up the others
 
 There may be millions, so an entry is small, and the garbage collector does not track it.
 
@@ -34,13 +34,13 @@ class RunQueue:
     """Holds at most one run of each invocation."""
 
     def __init__(self) -> None:
-        self._lines = OrderedDict[str, OrderedDict[RawInvocationId, QueuedRun]]()
-        """By service, in the order of their turns. No line is empty."""
+        self._lines: dict[str, OrderedDict[RawInvocationId, QueuedRun]] = {}
+        """By service. No line is empty."""
         self.size = 0
 
-    def has_service(self, service: str) -> bool:
-        """Whether runs of this service wait."""
-        return service in self._lines
+    def size_of(self, service: str) -> int:
+        """How many runs of this service wait."""
+        return len(self._lines.get(service, ()))
 
     def find(self, invocation: RawInvocationId) -> QueuedRun | None:
         """The waiting run of an invocation."""
@@ -59,12 +59,12 @@ class RunQueue:
         line[invocation] = run
         self.size += 1
 
-    def pop(self) -> tuple[RawInvocationId, QueuedRun]:
-        """Take the next run. The queue MUST NOT be empty."""
-        service, line = self._lines.popitem(last=False)
+    def pop(self, service: str) -> tuple[RawInvocationId, QueuedRun]:
+        """Take the next run of a service, which MUST have one."""
+        line = self._lines[service]
         entry = line.popitem(last=False)
-        if line:
-            self._lines[service] = line
+        if not line:
+            del self._lines[service]
         self.size -= 1
         return entry
 

@@ -51,10 +51,9 @@ def waiting_calls(tables: TableReader) -> int:
 
 
 def next_producer(tables: TableReader, after: bytes) -> bytes | None:
-    """The next producer that has a backlog; the first one follows the last."""
-    for start in (BACKLOG + after + b"\x00", BACKLOG):
-        for key, _ in tables.scan(start, successor(BACKLOG), rows_max=1):
-            return key.removeprefix(BACKLOG)
+    """The next producer that has a backlog."""
+    for key, _ in tables.scan(BACKLOG + after + b"\x00", successor(BACKLOG), rows_max=1):
+        return key.removeprefix(BACKLOG)
     return None
 
 

@@ -86,6 +86,7 @@ class RunInvocation(msgspec.Struct, frozen=True, gc=False):
 
     invocation: RawInvocationId
     run: int
+    service: str
 
 
 class StopRun(msgspec.Struct, frozen=True, gc=False):

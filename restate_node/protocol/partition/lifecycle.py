@@ -136,7 +136,7 @@ def _start(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
     machine.put(write_running(invocation, True))
-    machine.effects.append(RunInvocation(invocation, record.run + 1))
+    machine.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
     return update(
         machine,
         invocation,

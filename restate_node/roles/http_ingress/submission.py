@@ -102,7 +102,7 @@ class InvocationClient:
         cluster_format: ClusterFormat = ALL_FEATURES,
         concurrency_limit: int = 1,
     ) -> None:
-        """`concurrency_limit` is the number of invocations that a partition runs at a time."""
+        """`concurrency_limit` is the number of invocations that a node runs at a time."""
         self._calls = calls
         self._clock = clock
         self._rng = rng

@@ -16,7 +16,6 @@ from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_groups import Group, Order, members
 from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.invoker.slots import SLOTS_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorLife
 from restate_node.runtime.meters import Readings
@@ -80,10 +79,9 @@ class PartitionMetrics:
         yield from ((series, lag.seconds(clock.monotonic())) for series, lag in self._lags.items())
 
     def _slots(self, leaders: Sequence[ProcessorLife]) -> Readings:
-        limit = self._context.services.options.concurrent_invocations_limit
-        in_use = self._context.services.slots.running_count
-        yield metrics.SLOTS, min(limit * len(leaders), SLOTS_MAX)
-        yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - in_use
+        shares = self._context.services.slots.shares
+        yield metrics.SLOTS, shares.limit if leaders else 0
+        yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - shares.taken
 
     def _queues(self, leaders: Sequence[ProcessorLife]) -> Readings:
         """Only leaders count, so the sum over all nodes is that of the cluster."""

@@ -319,6 +319,10 @@ class Schema:
         """All service names, sorted."""
         return tuple(sorted(self._latest))
 
+    @property
+    def service_count(self) -> int:
+        return len(self._latest)
+
     def deployment(self, deployment: str) -> Deployment | None:
         """The deployment with this id."""
         return self.deployments.get(deployment)

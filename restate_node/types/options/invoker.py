@@ -101,11 +101,8 @@ class InvokerOptions:
         int, size("Largest message from a service.", follows=MESSAGE_LIMIT_KEY)
     ] = 32 * MEBIBYTE
     concurrent_invocations_limit: Annotated[
-        int,
-        count(
-            "Invocations that run at a time per partition. A node runs at most 24,000.", minimum=1
-        ),
-    ] = 1000
+        int, count("Invocations that run at a time on this node.", minimum=1)
+    ] = 24_000
     eager_state_size_limit_bytes: Annotated[
         int,
         size(

@@ -13,6 +13,7 @@ from restate_node.types.options.settings import (
     choice,
     count,
     duration,
+    flag,
     size,
     table,
 )
@@ -32,6 +33,9 @@ class WorkerOptions:
     command_batch_bytes_max: Annotated[
         int, size("Bytes applied in one transaction.", "max-command-batch-bytes")
     ] = MEBIBYTE
+    disable_scheduler: Annotated[
+        bool, flag("Run no handlers: the calls of partitions that this node leads wait.")
+    ] = False
     durability_mode: Annotated[
         DurabilityMode | None,
         choice(

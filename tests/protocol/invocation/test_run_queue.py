@@ -17,15 +17,15 @@ def queue_of(services: str) -> RunQueue:
     return queue
 
 
-def drained(queue: RunQueue) -> list[int]:
-    return [queue.pop()[1].since_ms for _ in range(queue.size)]
+def drained(queue: RunQueue, service: str = "a") -> list[int]:
+    return [queue.pop(service)[1].since_ms for _ in range(queue.size_of(service))]
 
 
-def test_services_take_turns() -> None:
+def test_each_service_has_a_line() -> None:
     """Goal: a backlog holds up only its own service, whose runs keep their order."""
-    queue = queue_of("aaaabbc")
-    assert drained(queue) == [0, 4, 6, 1, 5, 2, 3]
-    assert (queue.size, queue.has_service("a")) == (0, False)
+    queue = queue_of("abaabac")
+    assert [drained(queue, service) for service in "cba"] == [[6], [1, 4], [0, 2, 3, 5]]
+    assert (queue.size, list(queue.services())) == (0, [])
 
 
 def test_a_removed_run_leaves_no_trace() -> None:

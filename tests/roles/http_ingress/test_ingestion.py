@@ -12,6 +12,7 @@ import restate as sdk
 from restate_node.node.ingress.server import ingress_api
 from restate_node.protocol.ingestion import stream as rules
 from restate_node.protocol.partition.commands import ingest
+from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader import ingestion as leader
 from restate_node.testing import Cluster
 from restate_node.types.messages.grpc_status import StatusCode
@@ -182,6 +183,22 @@ async def test_a_full_backlog_holds_its_producer(
         await asyncio.sleep(3)
         assert (stream.committed, other.committed, await restate.invocations()) == (2, 3, [])
     await check_once_and_in_order(restate, 8)
+
+
+@pytest.mark.restate(app=APP)
+async def test_a_busy_service_holds_up_no_other_backlog(
+    restate: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: only its own records wait. How: many runs of one service seem to wait everywhere."""
+    with monkeypatch.context() as patch:
+        patch.setattr(Invoker, "queued_count", lambda _, service: 9999 * (service == "List"))
+        busy, other = Stream(restate, producer="a"), Stream(restate, producer="b")
+        busy.send(range(3))
+        await until(lambda: busy.committed == 2)
+        other.send([3])
+        await asyncio.sleep(3)
+        assert [one.status for one in await restate.invocations()] == ["completed"]
+    await check_once_and_in_order(restate, 4)
 
 
 @pytest.mark.restate(app=APP)

@@ -365,7 +365,11 @@ class Worker:
             journal_codec,
             service_control,
             MemoryBudget(1024 * 1024),
-            slots=Slots(world.queued_runs_max),
+            slots=Slots(
+                world.options.invoker.concurrent_invocations_limit,
+                world.queued_runs_max,
+                world.schema,
+            ),
             meters=self.meters,
             tracer=world.tracer,
         )

@@ -1,6 +1,6 @@
 """Runs the invocations of one partition, as long as this node leads it.
 
-    RunInvocation ─▶ queue ─▶ a run, if the partition and the node (`slots`) have room for it
+    RunInvocation ─▶ queue ─▶ a run, if the node has a slot for its service (`slots`)
     Stored        ─▶ the run: it notifies its SDK
     StopRun       ─▶ the run is cancelled
 
@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
+from restate_node.protocol.invocation.slot_shares import Holder
 from restate_node.protocol.partition.effects import RunInvocation, Stored
 from restate_node.protocol.partition.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
@@ -36,12 +37,11 @@ class Invoker:
         self, context: RunContext, observer: InvocationObserver, end_term: Callable[[], None]
     ) -> None:
         self._context = context
-        self._running_max = context.services.options.concurrent_invocations_limit
         self._slots = context.services.slots
         self._observer = observer
         self._end_term = end_term
         self._runs: dict[RawInvocationId, InvocationRun] = {}
-        self._tasks: dict[RawInvocationId, asyncio.Task[None]] = {}
+        self._tasks: dict[RawInvocationId, tuple[asyncio.Task[None], Holder]] = {}
         self._queue = RunQueue()
         self._named: set[RawInvocationId] | None = set()
         """The invocations that effects have named, until `begin` has read the tables."""
@@ -55,7 +55,7 @@ class Invoker:
             for invocation in found:
                 record = None if invocation in named else read_invocation(store, invocation)
                 if record is not None:
-                    self._add(invocation, record.run)
+                    self._add(invocation, record.run, record.target.service)
             await asyncio.sleep(0)
             found = running(store, found[-1])
         self._named = None
@@ -64,18 +64,18 @@ class Invoker:
         """Stop all runs. Their progress is stored in the tables."""
         self._slots.queued_count -= self._queue.size
         tasks, self._tasks, self._runs, self._queue = self._tasks, {}, {}, RunQueue()
-        for task in tasks.values():
+        for task, _ in tasks.values():
             task.cancel()
-        self._slots.release(len(tasks))
+        self._slots.leave(self._start_next)
+        self._slots.release(holder for _, holder in tasks.values())
 
-    @property
-    def queued_count(self) -> int:
-        """The number of runs that wait for their turn."""
-        return self._queue.size
+    def queued_count(self, service: str) -> int:
+        """The number of runs of a service that wait for their turn."""
+        return self._queue.size_of(service)
 
     def is_full_for(self, service: str) -> bool:
         """Whether a new call would add to a backlog for which the node has no more memory."""
-        return self._queue.has_service(service) and self._slots.are_queues_full
+        return self._slots.are_queues_full and self._queue.size_of(service) > 0
 
     def find(self, invocation: RawInvocationId) -> InvocationRun | None:
         """The run of an invocation, for introspection."""
@@ -98,11 +98,12 @@ class Invoker:
         if self._named is not None:
             self._named.add(effect.invocation)
         self.stop(effect.invocation)
-        self._add(effect.invocation, effect.run)
+        self._add(effect.invocation, effect.run, effect.service)
 
     def stop(self, invocation: RawInvocationId) -> None:
         """Stop the run of the invocation, if there is one."""
-        if (task := self._tasks.get(invocation)) is not None:
+        if invocation in self._tasks:
+            task, _ = self._tasks[invocation]
             task.cancel()
             self._release(invocation)
         elif self._queue.size and self._queue.remove(invocation):
@@ -122,33 +123,30 @@ class Invoker:
 
     # ------------------------------------------------------------ inside
 
-    def _add(self, invocation: RawInvocationId, number: int) -> None:
-        if not self._queue.size and len(self._runs) < self._running_max and self._slots.has_free:
-            self._start(invocation, number)
+    def _add(self, invocation: RawInvocationId, number: int, service: str) -> None:
+        holder = self._slots.holder(service)
+        if self._slots.is_free_for(holder):
+            self._start(invocation, number, holder)
         elif (record := read_invocation(self._context.store, invocation)) is not None:
-            queued = QueuedRun(number, record.modified_at_ms)
-            self._queue.add(record.target.service, invocation, queued)
+            self._queue.add(service, invocation, QueuedRun(number, record.modified_at_ms))
             self._slots.queued_count += 1
-            self._ask_for_slot()
+            self._slots.wait(service, self._start_next)
 
-    def _ask_for_slot(self) -> None:
-        if self._queue.size and len(self._runs) < self._running_max:
-            self._slots.wait(self._start_next)
-
-    def _start_next(self) -> None:
-        if self._queue.size:
-            invocation, queued = self._queue.pop()
+    def _start_next(self, service: str) -> None:
+        if self._queue.size_of(service):
+            invocation, queued = self._queue.pop(service)
             self._slots.queued_count -= 1
-            self._start(invocation, queued.number)
-            self._ask_for_slot()
+            self._start(invocation, queued.number, self._slots.holder(service))
+        if self._queue.size_of(service):
+            self._slots.wait(service, self._start_next)
 
-    def _start(self, invocation: RawInvocationId, number: int) -> None:
+    def _start(self, invocation: RawInvocationId, number: int, holder: Holder) -> None:
         run = InvocationRun(invocation, number, self._context, self._observer)
-        self._runs[invocation] = run
-        self._tasks[invocation] = self._context.tasks.spawn(
+        task = self._context.tasks.spawn(
             TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
         )
-        self._slots.running_count += 1
+        self._runs[invocation], self._tasks[invocation] = run, (task, holder)
+        self._slots.shares.take(holder)
         self._context.services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
 
     def _ended(self, run: InvocationRun, task: asyncio.Task[None]) -> None:
@@ -160,6 +158,6 @@ class Invoker:
             self._release(run.invocation)
 
     def _release(self, invocation: RawInvocationId) -> None:
-        del self._runs[invocation], self._tasks[invocation]
-        self._ask_for_slot()
-        self._slots.release(1)
+        del self._runs[invocation]
+        _, holder = self._tasks.pop(invocation)
+        self._slots.release((holder,))

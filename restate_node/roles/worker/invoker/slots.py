@@ -1,48 +1,75 @@
 """The limits that the invokers of a node share. They bound its memory, however many partitions it
 leads.
 
-    running   a run holds a slot; invokers that wait for one take turns
+    running   a run holds a slot; services that wait for one take turns, and so do their invokers
     queued    the other runs; above the limit, leaders refuse new calls
 
-Invariant: while a slot is free, no invoker waits for one.
+Invariant: no invoker waits for a service that may take a slot.
+
+Drives `protocol.invocation.slot_shares`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterable
+from typing import TypeAlias
 
-SLOTS_MAX: Final = 24_000
-"""The default limit of a partition, times the default number of partitions."""
+from restate_node.protocol.invocation.slot_shares import Holder, SlotShares
+from restate_node.runtime.watch import Watch
+from restate_node.types.execution.schema import Schema
+
+OnFree: TypeAlias = Callable[[str], None]
+"""Starts a waiting run of that service, if there still is one."""
 
 
 class Slots:
-    """One per node. Invokers keep the counts."""
+    """One per node. Invokers keep the count of queued runs."""
 
-    def __init__(self, queued_max: int) -> None:
-        self.running_count = 0
+    def __init__(self, running_max: int, queued_max: int, schema: Watch[Schema]) -> None:
+        self.shares = SlotShares(running_max)
         self.queued_count = 0
         self._queued_max = queued_max
-        self._turns: dict[Callable[[], None], None] = {}
-
-    @property
-    def has_free(self) -> bool:
-        """Whether another run may begin."""
-        return self.running_count < SLOTS_MAX
+        self._schema = schema
+        self._turns: dict[str, dict[OnFree, None]] = {}
 
     @property
     def are_queues_full(self) -> bool:
         """Whether queued runs have used up their memory."""
         return self.queued_count >= self._queued_max
 
-    def wait(self, on_free: Callable[[], None]) -> None:
-        """Call `on_free` once, after a `release`. A caller that waits already keeps its place."""
-        self._turns[on_free] = None
+    def holder(self, service: str) -> Holder:
+        deployment = self._schema.value.latest_deployment(service)
+        return Holder(service, "" if deployment is None else deployment.id)
 
-    def release(self, count: int) -> None:
+    def is_free_for(self, holder: Holder) -> bool:
+        """Whether a new run may begin without overtaking others of its service."""
+        return holder.service not in self._turns and self._may_take(holder)
+
+    def wait(self, service: str, on_free: OnFree) -> None:
+        """Call `on_free` once, after a `release`. A caller that waits already keeps its turn."""
+        self._turns.setdefault(service, {})[on_free] = None
+
+    def leave(self, on_free: OnFree) -> None:
+        """Wait for no service any more."""
+        for service, waiting in list(self._turns.items()):
+            waiting.pop(on_free, None)
+            if not waiting:
+                del self._turns[service]
+
+    def release(self, holders: Iterable[Holder]) -> None:
         """Free slots, and offer them to the waiting invokers."""
-        self.running_count -= count
-        while self._turns and self.has_free:
-            on_free = next(iter(self._turns))
-            del self._turns[on_free]
-            on_free()
+        for holder in holders:
+            self.shares.release(holder)
+        while self._turns and (service := self._next_service()) is not None:
+            waiting = self._turns.pop(service)
+            on_free = next(iter(waiting))
+            del waiting[on_free]
+            if waiting:
+                self._turns[service] = waiting
+            on_free(service)
+
+    def _next_service(self) -> str | None:
+        return next((name for name in self._turns if self._may_take(self.holder(name))), None)
+
+    def _may_take(self, holder: Holder) -> bool:
+        return self.shares.may_take(holder, is_only_service=self._schema.value.service_count <= 1)

@@ -12,24 +12,26 @@ Drives `protocol.partition.commands.ingest`.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from restate_node.protocol.partition.backlog_table import next_producer, read_backlog
+from restate_node.protocol.partition.backlog_table import next_producer, pop, read_backlog
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types import wal
+from restate_node.types.execution.invocations import Invocation
 from restate_node.types.messages.ingestion import IngestBatch
 from restate_node.types.partitions import Partition
 
 BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit for the backlog of one producer in one partition."""
 QUEUED_RUNS_MAX: Final = 256
-"""The limit for one partition. Each run that waits for the invoker takes memory."""
+"""The limit for a service in one partition. Each run that waits for the invoker takes memory."""
 RUNNING_MAX: Final = 10_000
-"""The limit for the node. Its other slots stay free for other clients."""
+"""The limit for a service on the node. Its other slots stay free for other clients."""
 ROOM_PAUSE_S: Final = 0.05
 TURN_S_MAX: Final = 1.0
 """A partition whose log is unavailable must not keep the turn."""
@@ -52,6 +54,8 @@ class Backlogs:
         self._invoker = invoker
         self._slots = context.services.slots
         self._pace = context.drain_pace
+        self._stalled: dict[bytes, set[str]] = {}
+        """For producers without room, the services of their next calls."""
         self.grew = asyncio.Event()
         self.drained = asyncio.Event()
 
@@ -61,22 +65,35 @@ class Backlogs:
             return None
         if batch.is_burst:
             self._pace.note_burst()
-        return wal.Ingest(batch.producer, batch.calls, batch.is_burst or not self._has_room)
+        services = _services(call for _, call in batch.calls)
+        return wal.Ingest(
+            batch.producer, batch.calls, batch.is_burst or not self._has_room(services)
+        )
 
     async def run(self) -> None:
-        """Drain the backlogs, until cancelled."""
-        producer = None
+        """Drain the backlogs, until cancelled. One whose services are busy holds up no other."""
         while True:
             self.grew.clear()
-            producer = next_producer(self._store, after=producer or b"")
+            has_drained = False
+            producer = next_producer(self._store, after=b"")
             if producer is None:
                 await self.grew.wait()
-            else:
-                await self._drain(producer)
+                continue
+            while producer is not None:
+                has_drained |= await self._drain_if_room(producer)
+                producer = next_producer(self._store, after=producer)
+            if not has_drained:
+                await asyncio.sleep(ROOM_PAUSE_S)  # room has three parts, and none has an event
+
+    async def _drain_if_room(self, producer: bytes) -> bool:
+        services = self._stalled.pop(producer, None) or _services(pop(self._store, producer)[0])
+        if has_room := self._has_room(services):
+            await self._drain(producer)
+        else:
+            self._stalled[producer] = services
+        return has_room
 
     async def _drain(self, producer: bytes) -> None:
-        while not self._has_room:  # noqa: ASYNC110, its three parts have no events
-            await asyncio.sleep(ROOM_PAUSE_S)
         async with self._pace.turn():
             self.drained.clear()
             self._term.propose(self._key, wal.DrainBacklog(producer))
@@ -85,10 +102,13 @@ class Backlogs:
                     await self.drained.wait()
         await self.drained.wait()
 
-    @property
-    def _has_room(self) -> bool:
-        return (
-            self._invoker.queued_count < QUEUED_RUNS_MAX
-            and self._slots.running_count < RUNNING_MAX
-            and not self._term.is_full
+    def _has_room(self, services: set[str]) -> bool:
+        return not self._term.is_full and all(
+            self._invoker.queued_count(service) < QUEUED_RUNS_MAX
+            and self._slots.shares.held_by(service) < RUNNING_MAX
+            for service in services
         )
+
+
+def _services(calls: Iterable[Invocation]) -> set[str]:
+    return {call.target.service for call in calls}

@@ -67,6 +67,8 @@ SESSION_NAME_CHARACTERS_MAX: Final = 64
 WINDOW_BYTES_MAX: Final = 2**31 - 1
 """The limit of the HTTP/2 standard."""
 WINDOW_BYTES_MIN: Final = 2**16 - 1
+OTHER_EXCHANGES_MAX: Final = 8000
+"""Every running handler may wait for a connection, and so may this many discoveries."""
 NEVER_MS: Final = 365 * 24 * 60 * 60 * 1000
 REPEATABLE: Final = frozenset({FailureCause.GOAWAY, FailureCause.RESET, FailureCause.CLOSED})
 
@@ -80,6 +82,7 @@ def transport_options(options: NodeOptions) -> ServiceTransportOptions:
         keep_alive_interval_ms=invoker.http2_keep_alive_interval_ms or NEVER_MS,
         keep_alive_timeout_ms=invoker.http2_keep_alive_timeout_ms,
         idle_timeout_ms=invoker.http2_idle_connection_timeout_ms or NEVER_MS,
+        waiting_exchanges_max=invoker.concurrent_invocations_limit + OTHER_EXCHANGES_MAX,
         streams_max=invoker.http2_streams_per_connection_limit,
         stream_window_bytes=_window(invoker.http2_initial_stream_window_size_bytes),
         connection_window_bytes=_window(invoker.http2_initial_connection_window_size_bytes),

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.invocation_table import running
-from restate_node.roles.worker.invoker import invoker, slots
+from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.runtime.ports import StoreError
@@ -67,11 +67,10 @@ async def leader_of_two(world: World, workers: int = 1) -> Worker:
     return leader
 
 
-def test_partitions_share_the_slots_of_their_node(monkeypatch) -> None:
+def test_partitions_share_the_slots_of_their_node() -> None:
     """Goal: runs above the limit of the node wait, and partitions take turns. Method: one slot, and
     a backlog in each of two partitions.
     """
-    monkeypatch.setattr(slots, "SLOTS_MAX", 1)
 
     async def main(world: World) -> None:
         gate = Gate(world)
@@ -84,14 +83,13 @@ def test_partitions_share_the_slots_of_their_node(monkeypatch) -> None:
         await gate.until_begun(6)
         assert (gate.begun, gate.inside_max) == (["A0", "A1", "B1", "A2", "B2", "A3"], 1)
 
-    run(main)
+    run(main, options=ONE_AT_A_TIME)
 
 
-def test_a_former_leader_frees_its_slots_and_its_queue(monkeypatch) -> None:
+def test_a_former_leader_frees_its_slots_and_its_queue() -> None:
     """Goal: the other partitions of the node get them. Method: partition 0 has the only slot and
     fills the queues, and then moves to another node.
     """
-    monkeypatch.setattr(slots, "SLOTS_MAX", 1)
 
     async def main(world: World) -> None:
         gate, world.queued_runs_max = Gate(world), 3
@@ -104,7 +102,25 @@ def test_a_former_leader_frees_its_slots_and_its_queue(monkeypatch) -> None:
         for name in ("B1", "B2", "B3"):
             await gate.send(worker, name, P1)
 
-    run(main)
+    run(main, options=ONE_AT_A_TIME)
+
+
+@pytest.mark.parametrize(("limit", "slow_max"), [(3, 2), (16, 14)])
+def test_a_slow_service_leaves_slots_for_others(limit: int, slow_max: int) -> None:
+    """Goal: another service runs at once. Method: a backlog of A in two partitions, then B."""
+
+    async def main(world: World) -> None:
+        gate = Gate(world)
+        worker = await leader_of_two(world)
+        for number in range(2 * limit):
+            await gate.send(worker, f"A{number}", PartitionId(number % 2))
+        await gate.send(worker, "B0")
+        await gate.until_begun(slow_max + 1)
+        assert [name[0] for name in gate.begun] == ["A"] * slow_max + ["B"]
+        gate.open.set()
+        await gate.until_begun(2 * limit + 1)
+
+    run(main, options=WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=limit)))
 
 
 def test_a_full_queue_refuses_only_calls_that_would_join_it() -> None:

@@ -10,7 +10,6 @@ import pytest
 from h2.connection import H2Connection
 from h2.settings import SettingCodes
 
-from restate_node.roles.worker.invoker.slots import SLOTS_MAX
 from restate_node.runtime.real.services.http2 import Http2Connection
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
 from restate_node.runtime.real.services.transport import RealServiceTransport
@@ -23,6 +22,7 @@ from restate_node.runtime.services import (
     fetch,
 )
 from restate_node.runtime.simulated.services import ServiceCall
+from restate_node.types.options.invoker import InvokerOptions
 from tests.runtime.contracts.service_places import Services
 from tests.runtime.service_servers import (
     ServerPlan,
@@ -129,7 +129,10 @@ async def test_a_cancelled_caller_leaves_the_line() -> None:
 
 def test_the_line_has_room_for_all_running_invocations() -> None:
     """Goal: no attempt fails only because others wait for the same service."""
-    assert ServiceTransportOptions().waiting_exchanges_max > SLOTS_MAX
+    assert (
+        ServiceTransportOptions().waiting_exchanges_max
+        > InvokerOptions().concurrent_invocations_limit
+    )
 
 
 @limited

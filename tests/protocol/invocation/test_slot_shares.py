@@ -1,0 +1,47 @@
+"""No service and no deployment takes the last slots of a node."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.protocol.invocation.slot_shares import Holder, SlotShares
+
+
+def filled(shares: SlotShares, holder: Holder, *, is_only_service: bool = False) -> int:
+    while shares.may_take(holder, is_only_service=is_only_service):
+        shares.take(holder)
+    return shares.held_by(holder.service)
+
+
+@pytest.mark.parametrize(
+    ("limit", "holders", "held"),
+    [
+        (0, "Aa", [0]),
+        (1, "Aa Bb", [1, 0]),
+        (3, "Aa Bb", [2, 1]),
+        (24_000, "Aa Bb Cc Dd", [21_000, 2625, 329, 41]),
+        (24_000, "Aa Ba Ca Db", [21_000, 1500, 1, 1312]),
+    ],
+)
+def test_each_service_leaves_slots(limit: int, holders: str, held: list[int]) -> None:
+    """Goal: the shares are those of the manual. Method: services (A) of deployments (a) take all
+    that they may, one after the other.
+    """
+    shares = SlotShares(limit)
+    assert [filled(shares, Holder(*name)) for name in holders.split()] == held
+
+
+@pytest.mark.parametrize(("limit", "held"), [(3, 3), (100, 100), (24_000, 21_000)])
+def test_the_only_service_gets_all_of_a_small_limit(limit: int, held: int) -> None:
+    """Goal: a limit that protects a service is not lowered further. Method: fill it."""
+    assert filled(SlotShares(limit), Holder("A", "a"), is_only_service=True) == held
+
+
+def test_a_service_that_came_late_gets_the_same_share() -> None:
+    """Goal: the first service does not keep its lead. Method: runs of both end in turns."""
+    shares, first, second = SlotShares(150), Holder("A", "a"), Holder("B", "b")
+    for _ in range(150):
+        held = filled(shares, first), filled(shares, second)
+        shares.release(first)
+        filled(shares, second)
+    assert held == (70, 71)
