@@ -56,7 +56,7 @@ class VirtualSurroundings:
         return self.in_memory.mount(incarnation)
 
     def query_program(self) -> None:
-        """There is none: without an admin port nobody can send SQL."""
+        """There is none: SQL needs the admin port, which is open only in real time."""
 
 
 @asynccontextmanager
