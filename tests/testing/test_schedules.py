@@ -11,6 +11,7 @@ import pytest
 import restate as sdk
 
 from restate_node.protocol.cluster_format import FormatNow
+from restate_node.roles.admin import schedules as at_admin
 from restate_node.roles.worker.leader import schedules as at_leader
 from restate_node.testing import Cluster
 from restate_node.testing.errors import NotFound, NotPossible
@@ -194,6 +195,28 @@ async def test_during_an_upgrade(restate: Cluster, monkeypatch: pytest.MonkeyPat
         await jobs.hourly()
 
 
+async def test_spellings_of_other_programs(restate: Cluster) -> None:
+    """Goal: the schedule shows what was understood. How: a zone and an interval in `cron`."""
+    await Jobs(restate).register()
+    view = await restate.schedules.create("a", "Jobs/work", 0, cron="TZ=Asia/Tokyo 0 0 9 * * ?")
+    assert (view.cron, view.time_zone) == ("0 0 9 * * *", "Asia/Tokyo")
+    view = await restate.schedules.create("b", "Jobs/work", 0, cron="@every 90m")
+    assert (view.cron, view.every, view.time_zone) == (None, "1h 30m", "UTC")
+
+
+async def test_a_stored_step_beyond_its_field(
+    restate: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: it runs, and the script that created it still works. How: create it unchecked."""
+    jobs = await Jobs(restate).register()
+    with monkeypatch.context() as patch:
+        patch.setattr(at_admin, "step_objection", lambda _: None)
+        await restate.schedules.create("job", "Jobs/work", 0, cron="*/90 * * * *")
+    await restate.time.advance(2 * HOUR)
+    view = await restate.schedules.create("job", "Jobs/work", 0, cron="*/90 * * * *")
+    assert view.started == len(jobs.moments) == 2
+
+
 BAD: list[tuple[dict[str, Any], str]] = [
     ({"name": "a/b"}, "invalid name"),
     ({"target": "Jobs"}, "write Service/handler"),
@@ -207,6 +230,11 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"cron": "* * *"}, "wrong number of fields"),
     ({"cron": "* * * * 1#2/3"}, "invalid cron"),
     ({"cron": "0 0 */31 * MON#5"}, "no moment in the future"),
+    ({"cron": "*/90 * * * *"}, "use every"),
+    ({"cron": "0 0 12 ? * 2"}, "ambiguous"),
+    ({"cron": "@every"}, "invalid every"),
+    ({"cron": "TZ=Asia/Tokyo @daily", "time_zone": "UTC"}, "leave one out"),
+    ({"cron": "TZ=localtime @daily"}, "name the time zone"),
     ({"cron": "1," * 999}, "cron is longer"),
     ({"cron": None, "every": "10ms"}, "at least 1s"),
     ({"cron": None, "every": "9999999d"}, "no moment in the future"),

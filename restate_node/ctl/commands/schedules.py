@@ -62,11 +62,9 @@ app = noun("Handlers that the cluster calls at certain times.")
 async def list_schedules(session: Session) -> Report:
     """All schedules, with their next runs.
 
-    \b
     Example:
       restatectl schedules list
 
-    \b
     JSON:
       {"schedules": [as GET /schedules/NAME of the admin API]}
     """
@@ -89,7 +87,7 @@ async def create(
     *,
     cron: Annotated[str | None, _option("EXPRESSION", "Such as '30 2 * * MON-FRI'.")] = None,
     every: Annotated[str | None, _option("DURATION", "An interval instead, such as 15m.")] = None,
-    time_zone: Annotated[str, _option("ZONE", "Of the cron expression.")] = "UTC",
+    time_zone: Annotated[str | None, _option("ZONE", "Of --cron. [default: UTC]")] = None,
     body: Annotated[str | None, _option("JSON", "The argument of the handler.")] = None,
     overlap: Annotated[
         Overlap | None,
@@ -104,11 +102,9 @@ async def create(
 ) -> Report:
     """Create a schedule. If an equal one exists, nothing changes.
 
-    \b
     Example:
       restatectl schedules create nightly Reports/send --cron '30 2 * * *' --body '"sales"'
 
-    \b
     JSON:
       as POST /schedules of the admin API
     """
@@ -117,7 +113,8 @@ async def create(
     call = {"target": target, "scope": scope, "limit_key": limit_key, **_body(body)}
     timing = {"cron": cron, "every": every, "time_zone": time_zone, "start": start, "end": end}
     policies = {"overlap": overlap, "catch_up": catch_up, "jitter": jitter}
-    request = Document(json=msgspec.json.encode({"name": name, **call, **timing, **policies}))
+    given = {field: value for field, value in (timing | policies).items() if value is not None}
+    request = Document(json=msgspec.json.encode({"name": name, **call, **given}))
     return _report(session, await _ask(session, SchedulesSvc.Create, request, ScheduleView))
 
 
@@ -125,11 +122,9 @@ async def create(
 async def pause(session: Session, name: Name) -> Report:
     """Start no more runs. A run that has started continues, and queued runs are dropped.
 
-    \b
     Example:
       restatectl schedules pause nightly
 
-    \b
     JSON:
       as `schedules create`
     """
@@ -140,11 +135,9 @@ async def pause(session: Session, name: Name) -> Report:
 async def resume(session: Session, name: Name) -> Report:
     """Continue with the next moment. Moments during the pause get no run.
 
-    \b
     Example:
       restatectl schedules resume nightly
 
-    \b
     JSON:
       as `schedules create`
     """
@@ -156,11 +149,9 @@ async def resume(session: Session, name: Name) -> Report:
 async def delete(session: Session, name: Name) -> Report:
     """Remove a schedule. A run that has started continues.
 
-    \b
     Example:
       restatectl schedules delete nightly --yes
 
-    \b
     JSON:
       {"deleted"}
     """
@@ -173,11 +164,9 @@ async def delete(session: Session, name: Name) -> Report:
 async def run_now(session: Session, name: Name) -> Report:
     """Add one run, also to a paused schedule. The schedule's overlap policy applies.
 
-    \b
     Example:
       restatectl schedules run-now nightly
 
-    \b
     JSON:
       {"moment", "invocation_id"}
     """

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from restate_node.protocol.schedules.runs import invocation_of
+from restate_node.protocol.schedules.spellings import read_spelling
 from restate_node.protocol.schedules.timetable import (
     INTERVAL_MS_MIN,
     TIME_MS_MAX,
@@ -110,21 +111,31 @@ def _check_texts(new: NewSchedule) -> None:
 
 
 def _timing(new: NewSchedule) -> Timing:
-    if new.time_zone == "localtime":
-        raise InvalidSchedule("nodes may differ in their local time: name the time zone")
+    if (new.cron is None) == (new.every is None):
+        raise InvalidSchedule("give either cron or every")
+    cron, every, named = (None, new.every, None) if new.cron is None else read_spelling(new.cron)
+    zone = _time_zone(new, named)
+    rule = _interval_ms(every or "", zone) if cron is None else cron
     start_ms, end_ms = _time_ms("start", new.start), _time_ms("end", new.end)
     jitter_ms = _duration_ms("jitter", new.jitter)
-    return Timing(_rule(new), new.time_zone, start_ms, end_ms, jitter_ms, new.catch_up)
+    return Timing(rule, zone, start_ms, end_ms, jitter_ms, new.catch_up)
 
 
-def _rule(new: NewSchedule) -> str | int:
-    if new.cron is not None and new.every is None:
-        return " ".join(new.cron.split())
-    if new.cron is not None or new.every is None:
-        raise InvalidSchedule("give either cron or every")
-    if new.time_zone != "UTC":
+def _time_zone(new: NewSchedule, in_cron: str | None) -> str:
+    zones = {zone for zone in (new.time_zone, in_cron) if isinstance(zone, str)}
+    if len(zones) > 1:
+        raise InvalidSchedule(
+            f"cron names the zone {in_cron!r}, and time_zone {new.time_zone!r}: leave one out"
+        )
+    if "localtime" in zones:
+        raise InvalidSchedule("nodes may differ in their local time: name the time zone")
+    return zones.pop() if zones else "UTC"
+
+
+def _interval_ms(every: str, zone: str) -> int:
+    if zone != "UTC":
         raise InvalidSchedule("an interval has no time zone: use cron for local times")
-    interval_ms = _duration_ms("every", new.every)
+    interval_ms = _duration_ms("every", every)
     if interval_ms < INTERVAL_MS_MIN:
         raise InvalidSchedule(f"every must be at least {duration_text(INTERVAL_MS_MIN)}")
     return interval_ms

@@ -16,12 +16,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
-from datetime import tzinfo
+from datetime import datetime, tzinfo
+from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 import xxhash
 
-from restate_node.types.execution.schedules import Moment, Timing, unix_ms_of, utc_of
+from restate_node.protocol.schedules.wall_clock import WallClock
+from restate_node.types.execution.schedules import Moment, Timing
 
 LATE_MS_MAX: Final = 10_000
 """A later run counts as missed. A change of leader takes less."""
@@ -32,7 +34,7 @@ TIME_MS_MAX: Final = 221_845_392_000_000
 Zones: TypeAlias = Callable[[str], tzinfo]
 """Finds a time zone, as `zoneinfo.ZoneInfo` does."""
 
-_NICKNAMES: Final = {
+NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
     "@weekly": "0 0 * * 0",
@@ -107,16 +109,22 @@ def _is_due(moment: Moment | None, now_ms: int) -> bool:
 
 
 def _by_cron(expression: str, zone: tzinfo, after_ms: int) -> int:
+    fields = NICKNAMES.get(expression, expression)
+    clock = WallClock(zone, partial(_match_after, fields))
+    is_rhythm = any(field.startswith("*") for field in fields.split()[-5:-3])  # minute and hour
+    find = clock.next_of_rhythm if is_rhythm else clock.next_time_of_day
+    at_s = find(min(after_ms, TIME_MS_MAX) // 1000)
+    return TIME_MS_MAX if at_s is None else at_s * 1000
+
+
+def _match_after(expression: str, wall: datetime) -> datetime | None:
+    """cronsim gets no zone, because it misses times after some changes of the clock."""
     from cronsim import CronSim, CronSimError
 
-    local = utc_of(min(after_ms, TIME_MS_MAX)).astimezone(zone)
     try:
-        matches = CronSim(_NICKNAMES.get(expression, expression), local)
+        return next(CronSim(expression, wall), None)
     except (CronSimError, AssertionError) as error:  # it asserts on steps such as `1#2/3`
         raise InvalidSchedule(
             f"invalid cron expression {expression!r} ({str(error).lower() or 'bad step'}): write "
             "minute, hour, day of month, month and day of week, such as '30 2 * * MON-FRI'"
         ) from None
-    # In an hour that the zone repeats, the first matches may lie in its first pass.
-    later = (at_ms for at_ms in map(unix_ms_of, matches) if at_ms > unix_ms_of(local))
-    return next(later, TIME_MS_MAX)

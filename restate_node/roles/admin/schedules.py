@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.schedules.definition import Handlers, creation_of, view_of, view_of_run
+from restate_node.protocol.schedules.spellings import step_objection
 from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Feature
@@ -34,6 +35,7 @@ from restate_node.types.execution.schedules import (
     ReadSchedules,
     Resume,
     RunNow,
+    Schedule,
     ScheduleChanged,
     ScheduleRecord,
     ScheduleRecords,
@@ -82,6 +84,7 @@ class ScheduleControl:
         if not self.cluster_format.has(Feature.SCHEDULES):
             text = "schedules are available when all nodes of the cluster are upgraded"
             raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, text)
+        await self._check_steps(creation.schedule)
         if no_room := self.calls.no_room(SCHEDULES_KEY):
             raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, no_room)
         changed = await self._change(new.name, creation)
@@ -123,11 +126,22 @@ class ScheduleControl:
         (run,) = (run for run in record.requested if run.ticket == changed.ticket)
         return view_of_run(record, run)
 
+    async def _check_steps(self, schedule: Schedule) -> None:
+        """Earlier releases took any step. A schedule that has such an expression may keep it."""
+        rule = schedule.timing.rule
+        if isinstance(rule, str) and (objection := step_objection(rule)):
+            stored = await self._lookup(schedule.name)
+            if stored is None or stored.schedule.timing.rule != rule:
+                raise ScheduleRefused(HTTPStatus.BAD_REQUEST, objection)
+
     async def _find(self, name: str) -> ScheduleRecord:
-        for record in (await self._read(name, 1)).records:
-            if record.schedule.name == name:
-                return record
-        raise _refusal(ChangeStatus.NOT_FOUND, name)
+        if (record := await self._lookup(name)) is None:
+            raise _refusal(ChangeStatus.NOT_FOUND, name)
+        return record
+
+    async def _lookup(self, name: str) -> ScheduleRecord | None:
+        records = (await self._read(name, 1)).records
+        return next((record for record in records if record.schedule.name == name), None)
 
     async def _read(self, first: str, rows_max: int) -> ScheduleRecords:
         if not self.cluster_format.has(Feature.SCHEDULES):

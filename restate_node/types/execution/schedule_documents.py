@@ -23,7 +23,8 @@ class _Definition(msgspec.Struct, frozen=True, kw_only=True):
     limit_key: str | None = None
     cron: str | None = None
     every: str | None = None
-    time_zone: str = "UTC"
+    time_zone: str | msgspec.UnsetType = msgspec.UNSET
+    """UTC, unless `cron` names a zone."""
     start: Time | None = None
     end: Time | None = None
     jitter: str = "0s"
@@ -45,6 +46,7 @@ class ScheduleRun(msgspec.Struct, frozen=True):
 class ScheduleView(_Definition, frozen=True, kw_only=True):
     """A schedule and its progress."""
 
+    time_zone: str = "UTC"
     status: Literal["active", "paused", "ended"]
     problem: str | None
     next_run_at: Time | None

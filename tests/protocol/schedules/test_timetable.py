@@ -13,6 +13,7 @@ from restate_node.types.execution.schedules import CatchUp, Moment, Timing, unix
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 BERLIN, SPRING, AUTUMN = "Europe/Berlin", "2027-03-28T01:00+01", "2027-10-31T01:45+02"
+SANTIAGO = "America/Santiago"
 NEW_YEAR = "2027-01-01T00:00Z"
 
 
@@ -30,7 +31,12 @@ def moments(timing: Timing, after_ms: int, count: int, name: str = "a") -> list[
         ("30 2 * * *", BERLIN, SPRING, "03-28T03:00+02:00 03-29T02:30+02:00"),
         ("0,30 2,3 * * *", BERLIN, SPRING, "28T03:00+02:00 28T03:30+02:00 29T02:00+02:00"),
         ("30 * * * *", BERLIN, SPRING, "01:30+01:00 03:30+02:00"),
-        ("0 30 2 * * *", BERLIN, SPRING, "03-29T02:30+02:00"),
+        ("0 30 2 * * *", BERLIN, SPRING, "03-28T03:00+02:00 03-29T02:30+02:00"),
+        ("0 30 2 * * *", BERLIN, AUTUMN, "10-31T02:30+02:00 11-01T02:30+01:00"),
+        ("*/30 30 2 * * *", BERLIN, SPRING, "28T03:00+02:00 29T02:30+02:00 29T02:30+02:00"),
+        ("0 30 * * * *", BERLIN, AUTUMN, "02:30+02:00 02:30+01:00 03:30+01:00"),
+        ("*/30 1 * * 0", SANTIAGO, "2027-09-04T12:00-04", "09-05T01:00-03:00"),
+        ("*/30 0 * * 0", SANTIAGO, "2027-09-04T12:00-04", "09-12T00:00-03:00"),
         ("30 2 * * *", BERLIN, AUTUMN, "10-31T02:30+02:00 11-01T02:30+01:00"),
         ("30 2 * * *", BERLIN, "2027-10-31T02:10+01", "11-01T02:30+01:00"),
         ("30 * * * *", BERLIN, AUTUMN, "02:30+02:00 02:30+01:00 03:30+01:00"),
@@ -49,6 +55,13 @@ def test_moments(rule: str | int, zone: str, after: str, expected: str) -> None:
     found = moments(Timing(rule, zone), unix_ms_of(datetime.fromisoformat(after)), len(ends))
     texts = [utc_of(m.at_ms).astimezone(ZoneInfo(zone)).isoformat("T", "minutes") for m in found]
     assert [text[-len(end) :] for text, end in zip(texts, ends, strict=True)] == ends
+
+
+def test_an_hour_that_is_always_skipped_has_no_moments() -> None:
+    """Goal: the search ends. How: each minute of the hour that Berlin skips each year."""
+    assert (
+        moments(Timing("* 2 * 3 0L", BERLIN), unix_ms_of(datetime.fromisoformat(SPRING)), 1) == []
+    )
 
 
 @pytest.mark.parametrize("rule", [MINUTE_MS, "* * * * *"])
