@@ -17,12 +17,12 @@ from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.invocation_table import (
     INVOCATION,
     InvocationRecord,
-    Stage,
     write_invocation,
 )
 from restate_node.protocol.partition.journal_table import write_entry
 from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from, write_message
 from restate_node.protocol.partition.queue_table import first_waiting, write_inbox
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation, StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer, TimerKind, first_timers, write_timer
 from restate_node.roles.worker.replica.partition_store import (

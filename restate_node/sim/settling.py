@@ -11,8 +11,9 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.partition.backlog_table import waiting_calls
-from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
+from restate_node.protocol.partition.invocation_table import INVOCATION, decode_invocation
 from restate_node.protocol.partition.schedule_table import schedules_from
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX, rows_of
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.sim.history.invocations import InvocationsSettled

@@ -40,13 +40,9 @@ from restate_node.protocol.partition.invocation_groups import (
     member_keys,
     place_of,
 )
-from restate_node.protocol.partition.invocation_table import (
-    INVOCATION,
-    Stage,
-    running,
-    stage_of,
-)
+from restate_node.protocol.partition.invocation_table import INVOCATION, running, stage_of
 from restate_node.protocol.partition.invoked_now import InvokedNow
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import (
     INDEX,
     KIND_BYTES,

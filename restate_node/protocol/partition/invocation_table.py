@@ -1,26 +1,15 @@
-"""Rows of invocations: the stage that each has reached.
-
-              ┌──────────┐ due   ┌─────────┐ key is free   ┌─────────┐  waits   ┌───────────┐
-    call ───▶ │SCHEDULED ├──────▶│ INBOXED ├──────────────▶│ INVOKED │─────────▶│ SUSPENDED │
-              └──────────┘       └─────────┘               └─┬─▲─┬───┘◀─────────└───────────┘
-                                                     fails   │ │ │ ends       told of what it
-                                          ┌────────┐◀────────┘ │ ▼            waits for
-                                          │ PAUSED ├───────────┘ COMPLETED ─▶ forgotten
-                                          └────────┘  resumed
-
-In a scope, each way to INVOKED leads through a queue (`flow.scheduler`). An invocation waits there
-as INBOXED before its first run, and as READY later.
+"""Rows of invocations. `stages` has the stages that they pass.
 
 The argument is not here but in the journal, as its first entry: this row is written at each step.
 """
 
 from __future__ import annotations
 
-from enum import IntEnum
 from typing import Any, Final
 
 import msgspec
 
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import (
     KIND_BYTES,
     CorruptTable,
@@ -45,24 +34,6 @@ from restate_node.types.wal import Pinned
 
 INVOCATION: Final = b"iv"
 RUNNING: Final = b"ru"
-
-
-class Stage(IntEnum):
-    """The numbers are stored in rows, so they never change."""
-
-    SCHEDULED = 0
-    INBOXED = 1
-    INVOKED = 2
-    SUSPENDED = 3
-    PAUSED = 4
-    COMPLETED = 5
-    READY = 6
-    """It has begun in a scope, and waits for slots or for its next attempt. Since format 2."""
-
-    @property
-    def text(self) -> str:
-        """Its name in sys_invocation_status."""
-        return "invoked" if self is Stage.READY else self.name.lower()
 
 
 class Waiter(msgspec.Struct, frozen=True, array_like=True):

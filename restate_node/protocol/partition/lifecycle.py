@@ -1,7 +1,7 @@
-"""The life of an invocation: begin, wait for a key, run, wait for notifications, end, be forgotten.
+"""The life of an invocation: begin, wait for a key, run, wait for notifications, end, be deleted.
 
-This module contains all steps between the stages. The commands only decide which step is due. Each
-step takes the present record, writes the new one, and returns it.
+This module contains all steps between the `stages`. The commands only decide which step is due.
+Each step takes the present record, writes the new one, and returns it.
 """
 
 from __future__ import annotations
@@ -16,10 +16,8 @@ from restate_node.protocol.partition.effects import (
     StopRun,
     Stored,
 )
-from restate_node.protocol.partition.flow.tree import Phase
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     read_invocation,
     write_invocation,
     write_running,
@@ -46,6 +44,7 @@ from restate_node.protocol.partition.queue_table import (
     write_lock,
 )
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
+from restate_node.protocol.partition.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
 from restate_node.types.execution.invocations import (
@@ -81,6 +80,25 @@ def update(
     return changed
 
 
+def move(
+    machine: Machine,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    stage: Stage,
+    phase: Phase,
+    due_ms: int | None = None,
+    **changes: object,
+) -> InvocationRecord:
+    """Write the record in its next stage. In a scope, also move it to that phase of its queue."""
+    assert stage in STAGES[record.stage].successors, f"{stage.name} after {record.stage.name}"
+    assert phase in STAGES[stage].phases, f"{phase.name} while {stage.name}"
+    if record.target.scope and phase is not Phase.RUNNING:  # only the scheduler gives out slots
+        machine.flow.move(invocation, phase, due_ms)
+    changed = replace(record, stage=stage, modified_at_ms=machine.now_ms, **changes)
+    machine.put(write_invocation(invocation, changed))
+    return changed
+
+
 # ---------------------------------------------------------------- begin
 
 
@@ -94,18 +112,17 @@ def enqueue(machine: Machine, invocation: RawInvocationId, record: InvocationRec
         machine.put(write_lock(owner, invocation))
         run(machine, invocation, record)
         return
-    if record.target.scope:
-        machine.flow.move(invocation, Phase.LOCKED_OUT)
     number = tables.read_inbox_number(machine.rows, machine.partition.id)
     machine.put(
         tables.write_inbox_number(machine.partition.id, number + 1),
         write_inbox(owner, number, invocation),
     )
-    update(
+    move(
         machine,
         invocation,
         record,
-        stage=Stage.INBOXED,
+        Stage.INBOXED,
+        Phase.LOCKED_OUT,
         inboxed_at_ms=machine.now_ms,
         inbox_number=number,
     )
@@ -117,11 +134,10 @@ def run(
     """Run the invocation, for the first time or again. In a scope, it first waits for slots."""
     if not record.target.scope or record.stage is Stage.INVOKED:
         return _start(machine, invocation, record)
-    machine.flow.move(invocation, Phase.IN_LINE)
     if record.has_begun:
-        return update(machine, invocation, record, stage=Stage.READY, awaiting=None)
+        return move(machine, invocation, record, Stage.READY, Phase.IN_LINE, awaiting=None)
     since_ms = record.inboxed_at_ms or machine.now_ms
-    return update(machine, invocation, record, stage=Stage.INBOXED, inboxed_at_ms=since_ms)
+    return move(machine, invocation, record, Stage.INBOXED, Phase.IN_LINE, inboxed_at_ms=since_ms)
 
 
 def start_admitted(machine: Machine) -> None:
@@ -137,11 +153,12 @@ def _start(
 ) -> InvocationRecord:
     machine.put(write_running(invocation, True))
     machine.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
-    return update(
+    return move(
         machine,
         invocation,
         record,
-        stage=Stage.INVOKED,
+        Stage.INVOKED,
+        Phase.RUNNING,
         run=record.run + 1,
         awaiting=None,
         running_at_ms=record.running_at_ms or machine.now_ms,
@@ -152,31 +169,36 @@ def stop(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
 ) -> InvocationRecord:
     """Let the leader stop the run. Reports that are not in the log yet will be dropped."""
-    if record.target.scope:
-        machine.flow.move(invocation, Phase.PAUSED if stage is Stage.PAUSED else Phase.SUSPENDED)
-    return _stop(machine, invocation, record, stage)
+    [phase] = STAGES[stage].phases
+    return _stop(machine, invocation, record, stage, phase)
 
 
 def back_off(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, backoff: BackingOff
 ) -> None:
     """Free the slots of an invocation in a scope until its next attempt is due."""
-    machine.flow.move(invocation, Phase.BACKING_OFF, backoff.until_ms)
+    _stop(machine, invocation, record, Stage.READY, Phase.BACKING_OFF, backoff.until_ms)
     ticket = machine.flow.ticket(invocation)
     ticket.backoff, ticket.commands = backoff, record.commands
     machine.set_timer(Timer(backoff.until_ms, TimerKind.RETRY, invocation))
-    _stop(machine, invocation, record, Stage.READY)
 
 
 def _stop(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
+    machine: Machine,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    stage: Stage,
+    phase: Phase,
+    due_ms: int | None = None,
 ) -> InvocationRecord:
     machine.put(write_running(invocation, False))
     machine.effects.append(StopRun(invocation))
-    return update(machine, invocation, record, stage=stage, run=record.run + 1, awaiting=None)
+    return move(
+        machine, invocation, record, stage, phase, due_ms, run=record.run + 1, awaiting=None
+    )
 
 
-# ---------------------------------------------------------------- news
+# ---------------------------------------------------------------- notifications
 
 
 def notify(
@@ -260,11 +282,12 @@ def _keep(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
-    ended = update(
+    ended = move(
         machine,
         invocation,
         record,
-        stage=Stage.COMPLETED,
+        Stage.COMPLETED,
+        Phase.FINISHED,
         run=record.run + 1,
         outcome=outcome,
         completed_at_ms=machine.now_ms,
@@ -272,10 +295,8 @@ def _keep(
         inbox_number=None,
         waiters=(),
     )
-    if record.target.scope:
-        machine.flow.move(invocation, Phase.FINISHED)
-        if ended.is_forgotten:
-            machine.flow.move(invocation, None)
+    if ended.is_forgotten and record.target.scope:
+        machine.flow.move(invocation, None)
     if ended.is_forgotten and record.has_begun:
         _clear_workflow(machine, invocation, record)
     kept_ms = max(retention.outcome_ms, retention.journal_ms)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from restate_node.protocol.lag import Lag
 from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_groups import Group, Order, members
-from restate_node.protocol.partition.invocation_table import Stage
+from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorLife

@@ -16,8 +16,9 @@ from restate_node.protocol.invocation.run_queue import RunQueue
 from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import patch_state, progress
 from restate_node.protocol.partition.effects import Effect
-from restate_node.protocol.partition.invocation_table import InvocationRecord, Stage
+from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.place import AttemptPlace

@@ -7,7 +7,8 @@ from typing import Any
 from restate_node.protocol.invocation.awaiting import Known
 from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import operate, progress, restart
-from restate_node.protocol.partition.invocation_table import InvocationRecord, Stage
+from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import TableReader
 from restate_node.runtime.simulated.substitution import (
     Original,

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import RULE
-from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
+from restate_node.protocol.partition.invocation_table import INVOCATION, decode_invocation
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.sim.history.flow import RuleApplied, Standing, StandingChanged
 from restate_node.sim.history.recorder import Recorder

@@ -6,9 +6,10 @@ from hashlib import blake2b
 from typing import Final
 
 from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.invocation_table import INVOCATION, Stage, decode_invocation
+from restate_node.protocol.partition.invocation_table import INVOCATION, decode_invocation
 from restate_node.protocol.partition.journal_table import ENTRY, decode_entry
 from restate_node.protocol.partition.queue_table import STATE_PATCH
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import KIND_BYTES, Mutation, owner_in
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.protocol.partition.value_table import whole

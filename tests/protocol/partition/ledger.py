@@ -13,13 +13,10 @@ from typing import TypeVar
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.apply import apply
 from restate_node.protocol.partition.effects import Effect
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    read_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_table import journal_of
 from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation, StateOwner
 from restate_node.protocol.partition.timer_table import Timer, first_timers
 from restate_node.protocol.partition.transaction import Transaction

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.effects import RunInvocation
 from restate_node.protocol.partition.flow.reasons import waits_for
 from restate_node.protocol.partition.flow.scheduler import STEPS_MAX, queue_of
-from restate_node.protocol.partition.invocation_table import Stage
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types import wal
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text, raw_id
 from restate_node.types.execution.rules import Limits, Rate

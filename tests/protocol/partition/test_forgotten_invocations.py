@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.partition.effects import Accepted, Ended, Operated, Stored
-from restate_node.protocol.partition.invocation_table import Stage, find_invocation
+from restate_node.protocol.partition.invocation_table import find_invocation
 from restate_node.protocol.partition.lifecycle import ANSWER_KEPT_MS
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,

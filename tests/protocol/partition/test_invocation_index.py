@@ -12,10 +12,10 @@ from restate_node.protocol.partition.invocation_groups import Order, members
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     write_invocation,
     write_running,
 )
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import Retention, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.log.offsets import Lsn

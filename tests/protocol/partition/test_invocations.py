@@ -15,9 +15,10 @@ from restate_node.protocol.partition.effects import (
     StopRun,
     Stored,
 )
-from restate_node.protocol.partition.invocation_table import Stage, running
+from restate_node.protocol.partition.invocation_table import running
 from restate_node.protocol.partition.journal_table import journal_of
 from restate_node.protocol.partition.lifecycle import ANSWER_KEPT_MS
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.execution.invocations import (

@@ -10,10 +10,10 @@ import pytest
 
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     decode_invocation,
     write_invocation,
 )
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import CorruptTable
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.execution.invocations import RawInvocationId, Retention

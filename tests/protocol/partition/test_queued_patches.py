@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.partition.effects import PatchRejected, RunInvocation, StatePatched
-from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.protocol.partition.object_state import state_version
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id

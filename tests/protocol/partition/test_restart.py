@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from restate_node.protocol.partition.effects import Operated, RunInvocation
-from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.protocol.partition.journal_table import journal_of, read_notification
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types import wal
 from restate_node.types.execution.invocations import Origin, RawInvocationId, Success, raw_id
 from restate_node.types.execution.journal import (

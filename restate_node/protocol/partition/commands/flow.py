@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from restate_node.protocol.partition.flow.rule_table import write_rule
-from restate_node.protocol.partition.flow.tree import Phase, read_ticket
+from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Phase
 from restate_node.protocol.partition.timer_table import Timer
 from restate_node.types.wal import ChangeRules
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from restate_node.protocol.partition.commands.values import has_pieces
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
 from restate_node.protocol.partition.flow.scheduler import queue_of
-from restate_node.protocol.partition.flow.tree import Phase
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     Waiter,
     read_invocation,
     write_invocation,
@@ -21,6 +19,7 @@ from restate_node.protocol.partition.journal_table import (
 from restate_node.protocol.partition.lifecycle import enqueue, forget, tell, update
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
+from restate_node.protocol.partition.stages import Phase, Stage
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
 from restate_node.types.execution.invocations import WORKFLOW_ALREADY_INVOKED, Invocation, Outcome
 from restate_node.types.execution.journal import MessageType, is_command, is_notification

@@ -10,7 +10,6 @@ from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value, has_pieces
 from restate_node.protocol.partition.effects import Operated
 from restate_node.protocol.partition.invocation_table import (
-    Stage,
     Waiter,
     find_invocation,
     read_invocation,
@@ -25,6 +24,7 @@ from restate_node.protocol.partition.lifecycle import (
 )
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.outbox_table import numbers_to, write_message
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX
 from restate_node.protocol.partition.timer_table import (
     Timer,

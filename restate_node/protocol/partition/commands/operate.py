@@ -8,7 +8,6 @@ from restate_node.protocol.partition.commands.restart import restart
 from restate_node.protocol.partition.effects import Operated, RunAgainNow, StopRun
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     find_invocation,
     read_invocation,
 )
@@ -28,6 +27,7 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,

@@ -18,7 +18,6 @@ from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     read_invocation,
     write_invocation,
 )
@@ -33,6 +32,7 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, is_notification
 from restate_node.types.wal import (

@@ -9,8 +9,9 @@ a client            nothing, since the client may leave; a late request is rejec
 from __future__ import annotations
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
-from restate_node.protocol.partition.invocation_table import Stage, read_invocation
+from restate_node.protocol.partition.invocation_table import read_invocation
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import read_highest
 from restate_node.protocol.partition.timer_table import Timer
 from restate_node.protocol.partition.value_table import (

@@ -30,7 +30,6 @@ from restate_node.protocol.partition.flow.tree import (
     ROOT,
     TICKET,
     Counter,
-    Phase,
     Queue,
     Root,
     Row,
@@ -40,6 +39,7 @@ from restate_node.protocol.partition.flow.tree import (
     due_key,
     row_id,
 )
+from restate_node.protocol.partition.stages import Phase
 from restate_node.protocol.partition.tables import Mutation, rows_between, successor
 from restate_node.protocol.partition.timer_table import Timer, TimerKind, without_timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction

@@ -14,12 +14,12 @@ nor on the deleted rows that the store still has. Invocations without a scope ha
 
 from __future__ import annotations
 
-from enum import IntEnum
 from typing import Final, TypeVar
 
 import msgspec
 
 from restate_node.protocol.partition.flow.token_bucket import TokenBucket
+from restate_node.protocol.partition.stages import Phase
 from restate_node.protocol.partition.tables import (
     KIND_BYTES,
     CorruptTable,
@@ -40,21 +40,6 @@ TICKET: Final = b"qe"
 DUE: Final = b"qd"
 
 _TIME_MAX: Final = (1 << 63) - 1
-
-
-class Phase(IntEnum):
-    """The phase of an invocation. The numbers are stored in rows, so they never change."""
-
-    DELAYED = 0
-    LOCKED_OUT = 1
-    """Another invocation holds the key of its object."""
-    IN_LINE = 2
-    RUNNING = 3
-    """The invocation holds slots only in this phase."""
-    BACKING_OFF = 4
-    SUSPENDED = 5
-    PAUSED = 6
-    FINISHED = 7
 
 
 class Tally(msgspec.Struct, array_like=True, gc=False):

@@ -29,14 +29,11 @@ from restate_node.protocol.invocation.retry import (
 )
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.flow.tree import read_ticket
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    read_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_events import last_transient_error
 from restate_node.protocol.partition.journal_table import peek_entry, read_journal
 from restate_node.protocol.partition.lifecycle import owner_of
+from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext

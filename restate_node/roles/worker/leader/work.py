@@ -39,11 +39,11 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     find_invocation,
     read_invocation,
 )
 from restate_node.protocol.partition.queue_table import read_lock
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import StateOwner
 from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
 from restate_node.roles.worker.context import WorkerContext

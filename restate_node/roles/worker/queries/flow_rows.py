@@ -20,7 +20,6 @@ from restate_node.protocol.partition.flow.reasons import Bottleneck, bottleneck_
 from restate_node.protocol.partition.flow.rule_table import find_rule
 from restate_node.protocol.partition.flow.tree import (
     Counter,
-    Phase,
     Queue,
     Tally,
     Ticket,
@@ -30,12 +29,12 @@ from restate_node.protocol.partition.flow.tree import (
 )
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     decode_invocation,
     read_invocation,
 )
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.queue_table import INBOX, read_lock
+from restate_node.protocol.partition.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.tables import (
     KIND_BYTES,
     StateOwner,
@@ -66,13 +65,6 @@ INBOX_SEARCHED_MAX: Final = 32
 
 _LEVELS: Final = ("Scope", "Level1", "Level2")
 _INBOX: Final = (Phase.DELAYED, Phase.LOCKED_OUT, Phase.IN_LINE, Phase.BACKING_OFF)
-_STAGES: Final = {
-    Stage.INVOKED: "running",
-    Stage.SUSPENDED: "suspended",
-    Stage.PAUSED: "paused",
-    Stage.COMPLETED: "finished",
-}
-"""All others are `inbox`."""
 _ABORTED: Final = {
     (KILLED.code, KILLED.message): "killed",
     (CANCELLED.code, CANCELLED.message): "cancelled",
@@ -101,7 +93,7 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
         "entry_id": id_text(invocation),
         "canonical_id": canonical_id(invocation, record),
         "entry_kind": "invocation",
-        "stage": _STAGES.get(record.stage, "inbox"),
+        "stage": STAGES[record.stage].queue_text,
         "status": _entry_status(record),
         "has_lock": holder == invocation and record.has_begun,
         "created_at": record.created_at_ms,

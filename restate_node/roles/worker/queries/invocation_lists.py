@@ -26,10 +26,8 @@ from restate_node.protocol.partition.invocation_groups import (
     place_of,
 )
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import (
-    INVOCATION,
-    Stage,
-)
+from restate_node.protocol.partition.invocation_table import INVOCATION
+from restate_node.protocol.partition.stages import STAGES, Stage
 from restate_node.roles.worker.queries.invocation_rows import (
     View,
     Wanted,
@@ -68,12 +66,6 @@ _ORDERS: Final = {
     Reading.FIRST_CHANGED_FIRST: Order(newest_first=False, by_creation=False),
 }
 _OLDEST: Final = frozenset(["created_at", "id"])
-_STATUSES: Final = {
-    Stage.INBOXED: frozenset(["pending"]),
-    Stage.READY: frozenset(["ready"]),
-    Stage.INVOKED: frozenset(["ready", "running", "backing-off"]),
-}
-"""The statuses in sys_invocation for these stages. Other statuses have the name of their stage."""
 
 
 def read_listed(
@@ -139,14 +131,13 @@ def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> b
         created = _created(group, request)
         if group.newest_ms < created.from_ms or group.oldest_ms >= created.before_ms:
             return False
-    return request.statuses is None or not _statuses(table, traits.stage).isdisjoint(
-        request.statuses
+    return request.statuses is None or any(
+        status in request.statuses for status in _statuses(table, traits.stage)
     )
 
 
-def _statuses(table: SqlTable, stage: Stage) -> frozenset[str]:
-    stored = frozenset([stage.text])
-    return _STATUSES.get(stage, stored) if table is SYS_INVOCATION else stored
+def _statuses(table: SqlTable, stage: Stage) -> tuple[str, ...]:
+    return STAGES[stage].statuses if table is SYS_INVOCATION else (STAGES[stage].text,)
 
 
 def _expected(group: Group, request: ReadRows) -> float:
@@ -299,7 +290,7 @@ def _counted_but_invoked(
     assert counted is not None, "all these columns are counted"
     for traits, group in invoked:
         for member in members(view.store, [group], _OLDEST_FIRST):
-            values = _values(traits, traits.stage.name.lower(), member, wanted)
+            values = _values(traits, STAGES[traits.stage].text, member, wanted)
             counted.append((values, 1))
     return counted
 
@@ -340,8 +331,7 @@ def _places(
 
 def _status(table: SqlTable, stage: Stage) -> str:
     """The status of an invocation that the invoker is not running."""
-    statuses = _statuses(table, stage)
-    return "ready" if "ready" in statuses else min(statuses)
+    return _statuses(table, stage)[0]
 
 
 def _values(traits: Traits, status: str, member: Member | None, wanted: Wanted) -> dict[str, Any]:

@@ -23,13 +23,10 @@ from restate_node.protocol.partition.flow.scheduler import queue_of
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocation_groups import IndexReader
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    decode_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, decode_invocation
 from restate_node.protocol.partition.journal_events import failure_of_pause, last_transient_error
 from restate_node.protocol.partition.lifecycle import arrivals
+from restate_node.protocol.partition.stages import STAGES, Stage
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -204,7 +201,7 @@ _STORED: Final[Mapping[str, _Column]] = {
     "partition_key": lambda i, _: partition_key_of_id(i),
     "id": lambda i, _: id_text(i),
     "canonical_id": canonical_id,
-    "status": lambda _, r: r.stage.text,
+    "status": lambda _, r: STAGES[r.stage].text,
     "vqueue_id": _queue_id,
     "target": lambda _, r: str(r.target),
     "target_service_name": lambda _, r: r.target.service,
@@ -253,13 +250,9 @@ _ATTEMPTS: Final = frozenset(sql.SYS_INVOCATION_STATE.names) - {"partition_key",
 
 def status_of(record: InvocationRecord, run: InvocationRun | None) -> str:
     """The status as sys_invocation shows it."""
-    match record.stage:
-        case Stage.INBOXED:
-            return "pending"
-        case Stage.INVOKED:
-            return "ready" if run is None else status_of_run(run)
-        case _:
-            return record.stage.name.lower()
+    if record.stage is Stage.INVOKED and run is not None:
+        return status_of_run(run)
+    return STAGES[record.stage].statuses[0]
 
 
 def status_of_run(run: InvocationRun) -> str:

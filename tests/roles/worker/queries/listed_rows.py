@@ -9,11 +9,8 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    write_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan

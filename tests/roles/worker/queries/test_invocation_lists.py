@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
-    Stage,
     write_invocation,
     write_running,
 )
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation, write_applied
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.roles.worker.queries.invocation_rows import View

@@ -7,11 +7,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    write_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.types.execution.invocations import Retention, raw_id
 from restate_node.types.introspection import LISTED_TABLES

@@ -8,11 +8,8 @@ from typing import Any
 import datafusion
 import pytest
 
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    write_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.engine import QueryEngine

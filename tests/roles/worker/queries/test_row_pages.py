@@ -7,12 +7,9 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    Stage,
-    write_invocation,
-)
+from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
 from restate_node.protocol.partition.journal_table import write_entry
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import StateOwner, write_state
 from restate_node.roles.worker.queries.introspection import EXAMINED_MAX, FIRST_SCAN_ROWS, read_rows
 from restate_node.roles.worker.queries.invocation_rows import View

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import Stage
 from restate_node.protocol.partition.scoped_keys import SCOPED_KEY
+from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.http_ingress.submission import known_id
 from restate_node.roles.worker.invoker.commands import CommandRefused, checked_scope
 from restate_node.roles.worker.queries.introspection import read_rows

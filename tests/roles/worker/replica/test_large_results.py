@@ -7,11 +7,11 @@ import pytest
 from restate_node.protocol.partition.invocation_table import (
     INVOCATION,
     InvocationRecord,
-    Stage,
     read_invocation,
     write_invocation,
 )
 from restate_node.protocol.partition.large_results import INLINE_BYTES_MAX, RESULT
+from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import rows_of, write_applied, write_format
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore
 from restate_node.runtime.simulated.disk import SimDisk
