@@ -30,6 +30,7 @@ import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
 from restate_node.bifrost.loglet import AppendResult, Loglet
+from restate_node.runtime.waiters import Waiters
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.offsets import LogletOffset, Lsn, to_lsn
@@ -105,11 +106,17 @@ class Appender:
         self._send_scheduled = False
         self._retry_send: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
+        self._room = Waiters()
 
     @property
     def is_full(self) -> bool:
         """True when callers should wait before they append more."""
         return self._bytes >= FULL_BYTES
+
+    async def room(self) -> None:
+        """Wait until the appender is not full."""
+        while self.is_full:
+            await self._room.wait()
 
     @property
     def segment(self) -> OpenSegment | None:
@@ -243,6 +250,7 @@ class Appender:
             self._bytes -= len(batch.body) + BATCH_OVERHEAD_BYTES
             pending.on_committed(lsn)
             lsn = Lsn(lsn + batch.count)
+        self._room.wake()
 
     def _fall_back(self, failed: SegmentIndex | None) -> None:
         """Stop sending. Recovery starts when all submissions in flight have ended."""
@@ -293,3 +301,4 @@ class Appender:
         self._sent.clear()
         self._unsent.clear()
         self._bytes = 0
+        self._room.wake()

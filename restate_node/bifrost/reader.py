@@ -36,6 +36,7 @@ from restate_node.protocol.log.read_cursor import (
     RecordRun,
 )
 from restate_node.runtime.watch import Watch, first_change
+from restate_node.types.backoff import jittered
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.chains import Chain, InMemorySegment, ReplicatedSegment, Segment
 from restate_node.types.log.offsets import Lsn, to_lsn
@@ -182,7 +183,7 @@ class LogReader:
         """
         logs = self._metadata.logs
         try:
-            async with asyncio.timeout(CLOSE_AFTER_S * self._rng.uniform(0.7, 1.3)):
+            async with asyncio.timeout(jittered(CLOSE_AFTER_S, self._rng)):
                 while (chain := logs.value.chain(self._log)) is None or chain.tail == segment:
                     await logs.changed(logs.revision)
         except TimeoutError:
@@ -194,7 +195,7 @@ class LogReader:
             logger.warning(
                 "log unavailable for reads", log=self._log, lsn=self.position, reason=reason
             )
-        await asyncio.sleep(RETRY_PAUSE_S * self._rng.uniform(0.7, 1.3))
+        await asyncio.sleep(jittered(RETRY_PAUSE_S, self._rng))
 
 
 async def _unless_changed(watch: Watch[Any], waiting: Coroutine[Any, Any, None]) -> None:

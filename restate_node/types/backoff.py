@@ -19,6 +19,11 @@ class Backoff:
     factor: float = 2.0
 
     def pause_s(self, failures: int, rng: Random) -> float:
-        """The pause after a failure with so many earlier ones, up to 30 % shorter or longer."""
+        """The pause after a failure with so many earlier ones, `jittered`."""
         grown_s = self.first_s * self.factor ** min(failures, 30)
-        return min(self.longest_s, grown_s) * rng.uniform(0.7, 1.3)
+        return jittered(min(self.longest_s, grown_s), rng)
+
+
+def jittered(seconds: float, rng: Random) -> float:
+    """Up to 30 % shorter or longer."""
+    return seconds * rng.uniform(0.7, 1.3)

@@ -346,6 +346,10 @@ class TruncateOutbox(Whole, frozen=True, tag="truncate-outbox"):
     up_to: int
 
 
+NOTHING: Final = TruncateOutbox(0)
+"""A record that changes nothing, in a form that all releases read: no message has the number 0."""
+
+
 # ---------------------------------------------------------------- schedules
 
 

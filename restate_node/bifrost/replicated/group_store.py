@@ -37,6 +37,7 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
+from restate_node.types.backoff import jittered
 from restate_node.types.ids import PlainNodeId, loglet_text
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletTail, TailState
 from restate_node.types.messages.fabric import RpcFailure
@@ -126,7 +127,7 @@ class GroupStore:
                     context.meters.summaries[metrics.APPEND_DURATION].observe(now_s - self._began_s)
                     self._on_ended(self._group, AppendStatus.OK)
                 case NextWaveAfter(milliseconds):
-                    pause_s = milliseconds / 1000 * context.rng.uniform(0.7, 1.3)
+                    pause_s = jittered(milliseconds / 1000, context.rng)
                     context.loop.call_later(pause_s, self._next_wave)
                 case SealedByMajority():
                     self._on_ended(self._group, AppendStatus.SEALED)

@@ -148,19 +148,14 @@ class RulesApplied(msgspec.Struct, frozen=True, gc=False):
     version: int
 
 
-Effect: TypeAlias = (
+RareEffect: TypeAlias = (
     LeaderAnnounced
     | StatePatched
     | PatchRejected
     | DurabilityAdvanced
-    | Accepted
     | ArgumentMissing
-    | Ended
-    | RunInvocation
     | StopRun
     | RunAgainNow
-    | Stored
-    | TimerSet
     | RulesApplied
     | MessageSent
     | BacklogGrew
@@ -168,3 +163,5 @@ Effect: TypeAlias = (
     | Operated
     | ScheduleChanged
 )
+Effect: TypeAlias = Accepted | RunInvocation | Stored | TimerSet | Ended | RareEffect
+"""Each call has the first five."""

@@ -2,8 +2,7 @@
 
     controller ─ ControlProcessors ─▶ orders ─┐
     partition table ──────────────────────────┴─▶ reconcile ─▶ a processor per partition
-    ingress, admin ─ PatchState ─▶ the partition's processor
-    ingress, admin ─ SubmitInvocation and its like ─▶ what its leader does
+    ingress, admin ─ `leader.requests.HANDLERS` ─▶ the partition's leader
     admin ─ CreateSnapshot ─▶ the partition's processor
     controller ─ GetNodeState ─▶ the status of each
 
@@ -22,7 +21,7 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
@@ -30,6 +29,7 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.log_trimmer import LedPartition, LogTrimmer
+from restate_node.roles.worker.leader.requests import HANDLERS
 from restate_node.roles.worker.leader.rule_feed import poll
 from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.queries.introspection import (
@@ -43,23 +43,15 @@ from restate_node.roles.worker.snapshots.taking import remove_leftovers
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
-from restate_node.types.execution.rules import PauseQueue, RulesSynced, SyncRules
-from restate_node.types.execution.schedules import ReadSchedules, SubmitScheduleChange
+from restate_node.types.backoff import jittered
+from restate_node.types.execution.rules import RulesSynced, SyncRules
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.messages.ingestion import IngestBatch
 from restate_node.types.messages.invocations import (
-    AttachInvocation,
     Bounds,
-    ControlInvocation,
-    NotifyInPieces,
-    NotifyInvocation,
     ReadBounds,
-    ReadPiece,
     ReadRows,
     Rows,
-    SubmitInvocation,
-    SubmitPiece,
 )
 from restate_node.types.messages.processors import (
     Assignment,
@@ -68,7 +60,6 @@ from restate_node.types.messages.processors import (
     CreateSnapshot,
     GetNodeState,
     NodeState,
-    PatchState,
     ProcessorStatus,
     RunMode,
     SnapshotCreated,
@@ -122,22 +113,12 @@ class PartitionManager:
         """Serve requests from now on, and tell the cluster that this worker is active."""
         self._router.on(ControlProcessors, self._on_control)
         self._router.on(GetNodeState, self._on_get_node_state)
-        self._router.on(PatchState, self._on_patch_state)
         self._router.serve(CreateSnapshot, self._serve_create_snapshot)
         self._router.serve(SyncRules, self._serve_sync_rules)
-        self._router.on(PauseQueue, self._on_pause_queue)
-        self._router.on(SubmitInvocation, self._on_submit)
-        self._router.on(SubmitPiece, self._on_piece)
-        self._router.on(ReadPiece, self._on_read_piece)
-        self._router.on(IngestBatch, self._on_ingest)
-        self._router.on(AttachInvocation, self._on_attach)
-        self._router.on(NotifyInvocation, self._on_notify)
-        self._router.on(NotifyInPieces, self._on_notify_in_pieces)
-        self._router.on(ControlInvocation, self._on_control_invocation)
-        self._router.on(SubmitScheduleChange, self._on_schedule_change)
-        self._router.on(ReadSchedules, self._on_read_schedules)
         self._router.serve(ReadRows, self._serve_read_rows)
         self._router.serve(ReadBounds, self._serve_read_bounds)
+        for kind in HANDLERS:
+            self._router.on(kind, self._on_request_to_leader)
         remove_leftovers(self._context.disk)
         measured = PartitionMetrics(self._context, self._processors)
         self._context.services.meters.samplers.append(measured.sample)
@@ -199,8 +180,9 @@ class PartitionManager:
         is_full = self._context.disk_is_full()
         reply(NodeState(self._context.me, uptime_s, self.statuses(), disk_is_full=is_full))
 
-    def _on_patch_state(self, _: Peer, request: PatchState, reply: Reply) -> None:
-        self._processor(request.partition).work.patch_state(request, reply)
+    def _on_request_to_leader(self, _: Peer, request: Any, reply: Reply) -> None:
+        requests = self._processor(request.partition).work.requests
+        HANDLERS[request.__class__](requests, request, reply)
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
         return await self._processor(request.partition).create_snapshot(request)
@@ -208,39 +190,6 @@ class PartitionManager:
     async def _serve_sync_rules(self, _: Peer, request: SyncRules) -> RulesSynced:
         await self._processor(request.partition).work.rules.reach(request.version)
         return RulesSynced()
-
-    def _on_pause_queue(self, _: Peer, request: PauseQueue, reply: Reply) -> None:
-        self._processor(request.partition).work.pause_queue(request, reply)
-
-    def _on_submit(self, _: Peer, request: SubmitInvocation, reply: Reply) -> None:
-        self._processor(request.partition).work.submit(request, reply)
-
-    def _on_piece(self, _: Peer, request: SubmitPiece, reply: Reply) -> None:
-        self._processor(request.partition).work.keep_piece(request, reply)
-
-    def _on_read_piece(self, _: Peer, request: ReadPiece, reply: Reply) -> None:
-        reply(self._processor(request.partition).work.read_piece(request))
-
-    def _on_ingest(self, _: Peer, request: IngestBatch, reply: Reply) -> None:
-        self._processor(request.partition).work.ingest(request, reply)
-
-    def _on_attach(self, _: Peer, request: AttachInvocation, reply: Reply) -> None:
-        self._processor(request.partition).work.attach(request, reply)
-
-    def _on_notify(self, _: Peer, request: NotifyInvocation, reply: Reply) -> None:
-        self._processor(request.partition).work.notify(request, reply)
-
-    def _on_notify_in_pieces(self, _: Peer, request: NotifyInPieces, reply: Reply) -> None:
-        self._processor(request.partition).work.notify_in_pieces(request, reply)
-
-    def _on_control_invocation(self, _: Peer, request: ControlInvocation, reply: Reply) -> None:
-        self._processor(request.partition).work.control(request, reply)
-
-    def _on_schedule_change(self, _: Peer, request: SubmitScheduleChange, reply: Reply) -> None:
-        self._processor(request.partition).work.schedules.change(request, reply)
-
-    def _on_read_schedules(self, _: Peer, request: ReadSchedules, reply: Reply) -> None:
-        reply(self._processor(request.partition).work.schedules.read(request))
 
     async def _serve_read_rows(self, _: Peer, request: ReadRows) -> Rows:
         """Read one page at a time. After each page of a long scan, pause for as long as it took:
@@ -339,7 +288,7 @@ class PartitionManager:
                 return
             except (MetadataError, CodecError) as error:
                 logger.info("worker not active yet", reason=str(error), retry_in_s=pause_s)
-            await asyncio.sleep(pause_s * self._context.rng.uniform(0.7, 1.3))
+            await asyncio.sleep(jittered(pause_s, self._context.rng))
 
     def _activated(self, blob: bytes | None) -> bytes | None:
         if blob is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from restate_node.protocol.dedup import Number
 from restate_node.protocol.partition.backlog_table import Backlog
 from restate_node.protocol.partition.commands import ingest
-from restate_node.roles.worker.leader import work as leader_work
+from restate_node.roles.worker.leader import requests
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.ingestion import Ingested
@@ -23,7 +23,7 @@ def batch_overtakes_backlog(*_: object) -> Backlog:
     return Backlog()
 
 
-@mutant(leader_work, "Ingested")
+@mutant(requests, "Ingested")
 def full_backlog_acknowledges(*_: object, **__: bool) -> Ingested:
     """A leader confirms a batch that it has rejected, so the records are lost (I1)."""
     return Ingested()

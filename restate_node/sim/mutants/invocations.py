@@ -10,7 +10,6 @@ from typing import Any, Final
 import msgspec
 
 from restate_node.bifrost.errors import AppendFailed
-from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation import session
 from restate_node.protocol.invocation.run_queue import RunQueue
 from restate_node.protocol.partition import lifecycle
@@ -25,6 +24,7 @@ from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.roles.worker.leader import outbox
 from restate_node.roles.worker.leader import work as leader_work
 from restate_node.roles.worker.leader.outbox import Outbox
+from restate_node.roles.worker.leader.requests import LeaderRequests
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.leader.timers import Timers
 from restate_node.roles.worker.replica import replay
@@ -34,13 +34,13 @@ from restate_node.runtime.services import ServiceError, fetch
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.runtime.tasks import TaskKind
 from restate_node.sim.mutant import mutant
+from restate_node.types import wal
 from restate_node.types.execution.attempts import SessionBegin
 from restate_node.types.execution.invocations import Invocation, RawInvocationId
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import RecordBatch
-from restate_node.types.messages.invocations import SubmitInvocation
 from restate_node.types.wal import AttemptProgress
 from restate_node.wire import service_commands
 
@@ -158,13 +158,15 @@ def reference_without_value(*_: object) -> list[bytes]:
     return []
 
 
-@mutant(leader_work.LeaderWork, "submit")
+@mutant(LeaderRequests, "_take")
 def start_before_durable(
-    inner: Original, work: leader_work.LeaderWork, request: SubmitInvocation, reply: Reply
+    inner: Original, requests: Any, key: int, command: wal.Command, committed: object
 ) -> None:
     """The leader sends the start of a call to its service while the call is being logged (P14)."""
-    inner(work, request, reply)
-    call, context = request.invocation, vars(work.invoker)["_context"]
+    inner(requests, key, command, committed)
+    if not isinstance(command, wal.Invoke):
+        return
+    call, context = command.invocation, requests._invoker._context
     if not (call.target.kind.is_keyed or call.target.scope or MARK in call.argument):
         context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, "early start", _start(call, context))
 

@@ -153,6 +153,10 @@ class MemoryAppender:
     def is_full(self) -> bool:
         return self.is_closed_to_callers or self._bytes >= self._logs.full_bytes
 
+    async def room(self) -> None:
+        while self.is_full:  # noqa: ASYNC110 - virtual time: looking is free
+            await asyncio.sleep(0.005)
+
     @property
     def _bytes(self) -> int:
         return sum([len(batch.body) for batch, _ in self._pending])

@@ -37,6 +37,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.replay import Replay
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types import wal
+from restate_node.types.backoff import jittered
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.partitions import EpochMetadata, Partition, ReplicaSetConfiguration
 from restate_node.wire.metadata_keys import epoch_metadata_key
@@ -115,7 +116,7 @@ class LeaderDuty:
             metadata = await self._claim()
         except (LogError, MetadataError, CodecError) as error:
             self._give_up(str(error))
-            await asyncio.sleep(CLAIM_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+            await asyncio.sleep(jittered(CLAIM_PAUSE_S, self._context.rng))
             return
         if metadata is None:
             self._give_up("it is not in the partition's replica set")

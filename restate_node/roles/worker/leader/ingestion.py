@@ -83,7 +83,8 @@ class Backlogs:
                 has_drained |= await self._drain_if_room(producer)
                 producer = next_producer(self._store, after=producer)
             if not has_drained:
-                await asyncio.sleep(ROOM_PAUSE_S)  # room has three parts, and none has an event
+                # An event would wake all partitions whenever any run ends.
+                await asyncio.sleep(ROOM_PAUSE_S)
 
     async def _drain_if_room(self, producer: bytes) -> bool:
         services = self._stalled.pop(producer, None) or _services(pop(self._store, producer)[0])

@@ -37,7 +37,6 @@ MESSAGES_MAX: Final = 128
 """The limit for messages that are sent and not yet committed."""
 MESSAGES_PER_TURN_MAX: Final = 32
 RETRY_PAUSE_S: Final = 0.2
-ROOM_PAUSE_S: Final = 0.005
 """Between two checks whether the other log has room."""
 
 
@@ -93,7 +92,7 @@ class Outbox:
             batch = pack([self._term.encode(self._envelope(number, message))])
             if (value := large_value_in(self._store, batch.body)) is not None:
                 await self._send_pieces(appender, number, message, value)
-            await _room(appender)
+            await appender.room()
             self._under_way[number] = False
             self._next = number + 1
             appender.submit(batch, lambda result, number=number: self._committed(number, result))
@@ -110,7 +109,7 @@ class Outbox:
             command = KeepPiece(Piece(value.reference, index, content), sender)
             envelope = Envelope(None, message.partition_key, command, message.at_ms)
             async with self._window.place():
-                await _room(appender)
+                await appender.room()
                 await appender.append(pack([self._term.encode(envelope)]))
 
     def _envelope(self, number: int, message: OutboxMessage) -> Envelope:
@@ -153,8 +152,3 @@ class Outbox:
         if arrived is not None and not self._term.over.is_set():
             self._term.propose(self._partition.key_range.start, TruncateOutbox(arrived))
             self._look.set()
-
-
-async def _room(appender: LogAppender) -> None:
-    while appender.is_full:  # noqa: ASYNC110, an appender has no event for it
-        await asyncio.sleep(ROOM_PAUSE_S)

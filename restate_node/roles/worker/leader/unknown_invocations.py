@@ -11,7 +11,6 @@ the new leader. An invocation that is in the tables needs no such check: the log
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -24,7 +23,6 @@ from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import AttachInvocation
 
 QUESTIONS_MAX: Final = 10_000
-LOOK_PAUSE_S: Final = 0.005
 
 Question = tuple[AttachInvocation, Reply]
 Answer = Callable[[AttachInvocation, Reply], None]
@@ -38,7 +36,6 @@ class UnknownInvocations:
         self._answer = answer
         self._open: dict[int, Question] = {}
         self._in_log: deque[tuple[Lsn, int]] = deque()
-        self._look = asyncio.Event()
         self._asked = 0
 
     @property
@@ -54,25 +51,18 @@ class UnknownInvocations:
         def committed(result: Lsn | AppendFailed) -> None:
             if not isinstance(result, AppendFailed):
                 self._in_log.append((result, number))
-                self._look.set()
+                self.applied()
             elif (question := self._open.pop(number, None)) is not None:
                 question[1](RpcFailure(RpcCode.CONNECTION_LOST, str(result)))
 
         return committed
 
-    async def run(self) -> None:
-        """Run until cancelled. Cancellation-safe: `close` answers the remaining requests."""
-        while True:
-            await self._look.wait()
-            self._look.clear()
-            while self._in_log:
-                lsn, number = self._in_log[0]
-                while self._store.applied < lsn:  # noqa: ASYNC110, a store has no event for it
-                    await asyncio.sleep(LOOK_PAUSE_S)
-                self._in_log.popleft()
-                question = self._open.pop(number, None)
-                if question is not None:
-                    self._answer(*question)
+    def applied(self) -> None:
+        """Answer the questions whose records the store has applied."""
+        while self._in_log and self._in_log[0][0] <= self._store.applied:
+            _, number = self._in_log.popleft()
+            if (question := self._open.pop(number, None)) is not None:
+                self._answer(*question)
 
     def close(self, reason: str) -> None:
         """The term is over: callers get an error, and ask the next leader."""

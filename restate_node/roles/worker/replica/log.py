@@ -42,6 +42,10 @@ class LogAppender(Protocol):
     @property
     def is_full(self) -> bool: ...
 
+    async def room(self) -> None:
+        """Wait until it is not full."""
+        ...
+
     def submit(
         self, batch: RecordBatch, on_committed: Callable[[Lsn | AppendFailed], None]
     ) -> None:

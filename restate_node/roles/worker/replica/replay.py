@@ -36,6 +36,7 @@ from restate_node.runtime.ports import StoreBusy
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
+from restate_node.types.backoff import jittered
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.log import records
 from restate_node.types.log.offsets import Lsn
@@ -126,7 +127,7 @@ class Replay:
             began_s, transaction = clock.monotonic(), self._store.begin()
             count, effects = self._apply_slice(rest, transaction)
             while not self._commit(transaction):
-                await asyncio.sleep(BUSY_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+                await asyncio.sleep(jittered(BUSY_PAUSE_S, self._context.rng))
                 began_s = clock.monotonic()
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
@@ -200,7 +201,7 @@ class Replay:
                 found = await self._context.log.find_tail(self._partition.log_id)
             except (UnknownLog, LogUnavailable) as error:
                 logger.debug("tail not found yet", partition=self._partition.id, reason=str(error))
-                await asyncio.sleep(FIND_TAIL_PAUSE_S * self._context.rng.uniform(0.7, 1.3))
+                await asyncio.sleep(jittered(FIND_TAIL_PAUSE_S, self._context.rng))
                 continue
             if self._began_at >= found.tail.lsn:
                 raise StoreAheadOfLog(self._began_at, found.tail.lsn)

@@ -30,6 +30,7 @@ from restate_node.roles.worker.snapshots.errors import SnapshotError
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.snapshots.transfer import Fill, SourceFile
 from restate_node.runtime.ports import Disk, ObjectStoreError, Pieces, StoreError
+from restate_node.types.backoff import jittered
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
 from restate_node.types.snapshots import LatestSnapshot, RetainedSnapshot, SnapshotId
@@ -142,7 +143,7 @@ class PartitionSnapshots:
             if self._is_known and may_export() and self._is_due():
                 # After a failure, retry only after the next read of the repository.
                 self._is_known = await self._attempt("snapshot failed", lambda: self.create(None))
-            await asyncio.sleep(CHECK_INTERVAL_S * self._context.rng.uniform(0.7, 1.3))
+            await asyncio.sleep(jittered(CHECK_INTERVAL_S, self._context.rng))
 
     # ------------------------------------------------------------ inside
 

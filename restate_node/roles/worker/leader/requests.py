@@ -1,0 +1,396 @@
+"""Answers the requests of ingresses and operators to the leader of a partition.
+
+    request ─▶ the tables have the answer? ─yes─▶ reply
+                   │no
+                   ▼
+               a record in the log ─▶ committed, or applied ─▶ reply
+
+`HANDLERS` declares each request. When the term ends, callers that still wait get an error, and
+repeat their requests at the next leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from restate_node.bifrost.errors import AppendFailed
+from restate_node.fabric.router import Reply
+from restate_node.protocol.log.record_limit import RecordTooLarge
+from restate_node.protocol.partition.effects import (
+    Accepted,
+    ArgumentMissing,
+    Ended,
+    Operated,
+)
+from restate_node.protocol.partition.invocation_table import (
+    InvocationRecord,
+    find_invocation,
+    read_invocation,
+)
+from restate_node.protocol.partition.queue_table import read_lock
+from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.leader.ingestion import Backlogs
+from restate_node.roles.worker.leader.schedules import Schedules
+from restate_node.roles.worker.leader.submissions import SWEEP_S, Submissions
+from restate_node.roles.worker.leader.term import OnCommitted, Term
+from restate_node.roles.worker.leader.unknown_invocations import UnknownInvocations
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.types import wal
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.invocations import (
+    Invocation,
+    Outcome,
+    RawInvocationId,
+    Success,
+    id_text,
+    partition_key_of_id,
+)
+from restate_node.types.execution.large_values import LargeValue
+from restate_node.types.execution.rules import PauseQueue
+from restate_node.types.execution.schedules import (
+    ReadSchedules,
+    SubmitScheduleChange,
+)
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.ingestion import IngestBatch, Ingested
+from restate_node.types.messages.invocations import (
+    Attached,
+    AttachInvocation,
+    AttachStatus,
+    ControlInvocation,
+    NotifyInPieces,
+    NotifyInvocation,
+    PieceRead,
+    ReadPiece,
+    SubmitInvocation,
+    SubmitPiece,
+    Submitted,
+)
+from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partitions import Partition
+
+TICKET_BYTES: Final = 16
+_ARGUMENT_MISSING: Final = RpcFailure(RpcCode.FORBIDDEN, "its argument is no longer kept")
+
+
+class LeaderRequests:
+    """The requests of one term."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        term: Term,
+        context: WorkerContext,
+        invoker: Invoker,
+        backlogs: Backlogs,
+        schedules: Schedules,
+    ) -> None:
+        self._partition = partition
+        self._store = store
+        self._term = term
+        self._context = context
+        self._invoker = invoker
+        self._backlogs = backlogs
+        self._schedules = schedules
+        self._loop = asyncio.get_running_loop()
+        self._submissions = Submissions()
+        self.unknown = UnknownInvocations(store, self._attach)
+        self._patches_waiting = 0
+
+    async def sweep(self) -> None:
+        """End the waits that have taken too long, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_S)
+            self._submissions.sweep(self._loop.time())
+
+    def close(self, reason: str) -> None:
+        """Fail all requests that wait."""
+        self._submissions.close(reason)
+        self.unknown.close(reason)
+
+    # ------------------------------------------------------------ effects that answer requests
+
+    def accepted(self, effect: Accepted) -> None:
+        self._submissions.accepted(effect, self._loop.time())
+
+    def ended(self, effect: Ended) -> None:
+        self._submissions.ended(effect, self._large(effect.outcome))
+
+    def operated(self, effect: Operated) -> None:
+        self._submissions.operated(effect)
+
+    def argument_missing(self, effect: ArgumentMissing) -> None:
+        self._submissions.failed(effect.invocation, effect.random_seed, _ARGUMENT_MISSING)
+
+    # ------------------------------------------------------------ requests
+
+    def submit(self, request: SubmitInvocation, reply: Reply) -> None:
+        """Submit an invocation, and answer through `reply`. Raises RpcFailure."""
+        call = request.invocation
+        record = read_invocation(self._store, call.id)
+        if record is not None and record.stands_for(call.random_seed):
+            self._join(call, record, request.wait, reply)
+            return
+        key = partition_key_of_id(call.id)
+        self._admit(key)
+        if self._invoker.is_full_for(call.target.service):
+            text = f"too many calls of {call.target.service} wait for their turn; retry"
+            raise RpcFailure(RpcCode.OVERLOADED, text)
+        joins = call.target.kind is not TargetKind.WORKFLOW_RUN
+        self._submissions.submitted(call.id, call.random_seed, reply, request.wait, joins)
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            if isinstance(result, AppendFailed):
+                failure = _failure_of(result)
+                self._submissions.failed(call.id, call.random_seed, failure)
+
+        self._take(key, wal.Invoke(call), committed)
+
+    def keep_piece(self, request: SubmitPiece, reply: Reply) -> None:
+        """Write a piece of a large value; reply when it is in the log. Raises RpcFailure."""
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        self._write(key, wal.KeepPiece(request.piece), reply)
+
+    def read_piece(self, request: ReadPiece, reply: Reply) -> None:
+        """Read a piece of a large value. Raises RpcFailure."""
+        try:
+            reply(PieceRead(read_piece(self._store, request.reference, request.number)))
+        except ValueDeleted as error:
+            raise RpcFailure(RpcCode.FORBIDDEN, str(error)) from None
+
+    def ingest(self, request: IngestBatch, reply: Reply) -> None:
+        """Write a producer's batch; reply when it is in the log. Raises RpcFailure."""
+        key = self._partition.key_range.start
+        self._admit(key)
+        command = self._backlogs.admit(request)
+        if command is None:
+            reply(Ingested(is_backlog_full=True))
+            return
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            reply(_failure_of(result) if isinstance(result, AppendFailed) else Ingested())
+
+        self._take(key, command, committed)
+
+    def attach(self, request: AttachInvocation, reply: Reply) -> None:
+        """Answers by `reply`; raises RpcFailure. If the tables lack the invocation, a newer leader
+        may have accepted it: `UnknownInvocations` finds out.
+        """
+        if self._find(request) is None:
+            self._ask_the_log(request, reply)
+        else:
+            self._check_questions()
+            self._attach(request, reply)
+
+    def _ask_the_log(self, request: AttachInvocation, reply: Reply) -> None:
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        if self.unknown.is_full:
+            text = "too many callers ask for unknown invocations; retry"
+            raise RpcFailure(RpcCode.OVERLOADED, text)
+        self._take(key, wal.NOTHING, self.unknown.ask(request, reply))
+
+    def _find(self, request: AttachInvocation) -> InvocationRecord | None:
+        if request.random_seed is None:
+            return find_invocation(self._store, request.invocation)
+        record = read_invocation(self._store, request.invocation)
+        return record if record is not None and record.stands_for(request.random_seed) else None
+
+    def _attach(self, request: AttachInvocation, reply: Reply) -> None:
+        record = self._find(request)
+        if record is None:
+            reply(Attached(AttachStatus.NOT_FOUND))
+        elif record.stage is Stage.COMPLETED:
+            reply(_ended(record, request.stored_bytes_max, self._large(record.outcome)))
+        elif request.wait:
+            self._submissions.wait(request.invocation, reply, None, self._loop.time())
+        else:
+            has_begun = record.stage not in (Stage.SCHEDULED, Stage.INBOXED)
+            reply(Attached(AttachStatus.NOT_READY, has_begun=has_begun))
+
+    def notify(self, request: NotifyInvocation, reply: Reply) -> None:
+        """Write a signal; reply when it is in the log. Raises RpcFailure."""
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        self._write(key, wal.Notify(request.invocation, request.signal), reply)
+
+    def pause_queue(self, request: PauseQueue, reply: Reply) -> None:
+        """Pause or resume a queue; reply when that is in the log. Raises RpcFailure."""
+        key = partition_key_of_id(RawInvocationId(request.queue))
+        self._admit(key)
+        self._write(key, wal.PauseQueue(request.queue, request.is_paused), reply)
+
+    def notify_in_pieces(self, request: NotifyInPieces, reply: Reply) -> None:
+        """Write a signal with a large value; reply when it is applied. Raises RpcFailure."""
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        ticket, committed = self._ticket(reply)
+        notify = wal.Notify(request.invocation, request.signal)
+        self._take(key, wal.NotifyInPieces(notify, request.pieces, ticket), committed)
+
+    def patch_state(self, request: PatchState, reply: Reply) -> None:
+        """Write a state patch; reply when it is in the log. Raises RpcFailure."""
+        key = partition_key_of_key(request.key, request.scope)
+        self._admit(key)
+        if self._patches_waiting >= self._context.options.internal_queue_length:
+            raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
+
+        def answer(result: msgspec.Struct | RpcFailure | None) -> None:
+            self._patches_waiting -= 1
+            reply(result)
+
+        self._write(key, self._patch_of(request), answer)
+        self._patches_waiting += 1
+
+    def _patch_of(self, request: PatchState) -> wal.PatchState:
+        """The record, in a form that all members understand; raises RpcFailure.
+
+        The old form changes state at once, so it is for free keys only. An invocation that is in
+        the log but not applied yet may still take the key: this gap ends with the upgrade.
+        """
+        fields = (request.service, request.key, request.new_state, request.expected_version)
+        if request.scope is not None or self._context.cluster_format.has(Feature.QUEUED_PATCHES):
+            return wal.PatchStateInTurn(*fields, request.scope)
+        owner = StateOwner(partition_key_of_key(request.key), request.service, request.key)
+        holder = read_lock(self._store, owner)
+        if holder is not None:
+            text = (
+                f"{request.service}/{request.key} is in use by {id_text(holder)}, and the change "
+                "cannot wait for it before all nodes of the cluster are upgraded"
+            )
+            raise RpcFailure(RpcCode.NOT_READY, text)
+        return wal.PatchState(*fields)
+
+    def control(self, request: ControlInvocation, reply: Reply) -> None:
+        """Write an operation on an invocation; reply when it is applied. Raises RpcFailure."""
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        ticket, committed = self._ticket(reply)
+        command = wal.Operate(
+            ticket,
+            request.invocation,
+            request.control,
+            request.deployment,
+            request.new_invocation,
+            request.copy_entries,
+            request.protocol_version,
+        )
+        self._take(key, command, committed)
+
+    def change_schedule(self, request: SubmitScheduleChange, reply: Reply) -> None:
+        """Write a change of a schedule; reply when it is applied. Raises RpcFailure."""
+        self._schedules.change(request, reply)
+
+    def read_schedules(self, request: ReadSchedules, reply: Reply) -> None:
+        """Read a page of schedules."""
+        reply(self._schedules.read(request))
+
+    # ------------------------------------------------------------ inside
+
+    def _join(self, call: Invocation, record: InvocationRecord, wait: bool, reply: Reply) -> None:
+        """Answer from the record of an invocation that exists already: nothing is written. If
+        another call began the run of a workflow, this call returns at once and does not wait for
+        its result.
+        """
+        is_new = record.random_seed == call.random_seed
+        if not wait or (not is_new and record.target.kind is TargetKind.WORKFLOW_RUN):
+            reply(Submitted(is_new, record.start_at_ms))
+        elif record.stage is Stage.COMPLETED:
+            reply(
+                Submitted(
+                    is_new, None, record.outcome, record.expires_at_ms, self._large(record.outcome)
+                )
+            )
+        else:
+            self._check_questions()
+            self._submissions.wait(call.id, reply, is_new, self._loop.time())
+
+    def _ticket(self, reply: Reply) -> tuple[bytes, OnCommitted]:
+        """Create the ticket for a command whose reply waits until it is applied."""
+        ticket = self._context.rng.randbytes(TICKET_BYTES)
+        self._submissions.operate(ticket, reply)
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            if isinstance(result, AppendFailed):
+                self._submissions.operation_failed(ticket, _failure_of(result))
+
+        return ticket, committed
+
+    def _large(self, outcome: Outcome | None) -> LargeValue | None:
+        return large_value_in(self._store, outcome.value) if isinstance(outcome, Success) else None
+
+    def _write(self, key: int, command: wal.Command, reply: Reply) -> None:
+        """Answer when the command is in the log."""
+
+        def committed(result: Lsn | AppendFailed) -> None:
+            failed = isinstance(result, AppendFailed)
+            reply(_failure_of(result) if failed else Proposed(result))
+
+        self._take(key, command, committed)
+
+    def _take(self, key: int, command: wal.Command, committed: OnCommitted) -> None:
+        try:
+            self._term.take(key, command, committed)
+        except RecordTooLarge as error:
+            raise RpcFailure(RpcCode.FORBIDDEN, f"too large for the log: {error}") from None
+
+    def _admit(self, partition_key: int) -> None:
+        if partition_key not in self._partition.key_range:
+            text = f"partition {self._partition.id} does not own the key {partition_key}"
+            raise RpcFailure(RpcCode.FORBIDDEN, text)
+        if self._term.is_full:
+            raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
+        self._check_questions()
+
+    def _check_questions(self) -> None:
+        if self._submissions.is_full:
+            raise RpcFailure(RpcCode.OVERLOADED, "too many callers wait for answers; retry")
+
+
+HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Reply], None]]] = {
+    SubmitInvocation: LeaderRequests.submit,
+    SubmitPiece: LeaderRequests.keep_piece,
+    ReadPiece: LeaderRequests.read_piece,
+    IngestBatch: LeaderRequests.ingest,
+    AttachInvocation: LeaderRequests.attach,
+    NotifyInvocation: LeaderRequests.notify,
+    NotifyInPieces: LeaderRequests.notify_in_pieces,
+    PauseQueue: LeaderRequests.pause_queue,
+    PatchState: LeaderRequests.patch_state,
+    ControlInvocation: LeaderRequests.control,
+    SubmitScheduleChange: LeaderRequests.change_schedule,
+    ReadSchedules: LeaderRequests.read_schedules,
+}
+"""Each request has a field `partition`, by which the manager finds the leader."""
+
+
+def _ended(record: InvocationRecord, bytes_max: int, large: LargeValue | None) -> Attached:
+    outcome, large_bytes = record.outcome, 0
+    if bytes_max and isinstance(outcome, Success) and len(outcome.value) > bytes_max:
+        outcome, large_bytes = None, len(outcome.value)
+    return Attached(
+        AttachStatus.ENDED,
+        outcome,
+        record.expires_at_ms,
+        record.target,
+        large_outcome_bytes=large_bytes,
+        large=large,
+    )
+
+
+def _failure_of(error: AppendFailed) -> RpcFailure:
+    code = RpcCode.CONNECTION_LOST if error.maybe_written else RpcCode.NOT_READY
+    return RpcFailure(code, str(error))
