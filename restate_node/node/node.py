@@ -481,6 +481,7 @@ class Node:
 
         self.ready.set(False)
         if cause.error is None:
+            logger.info("stopping", reason=cause.reason)
             await self.tasks.stop(timeout_s=left_s(), last=TaskKind.INGRESS)
         if self.membership is not None:
             self.membership.failing_over()

@@ -110,6 +110,7 @@ def test_open_calls_end_before_the_node(tmp_path: Path, processes: int) -> None:
                 assert (health.status, health.headers["connection"]) == (503, "close")
             assert lasts.result()[0] == 503 and b"attach by the id" in lasts.result()[1]
         assert node.ended() == 0 and "did not stop" not in node.log.read_text()
+        assert 'stopping reason="received SIGTERM"' in node.log.read_text()
     finally:
         released.update(names)
         end([node])
