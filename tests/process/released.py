@@ -8,13 +8,14 @@ import tarfile
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "b917863"
-"""Its data and its nodes are what this release must get along with."""
+RELEASES: Final = {"0.1.0": "b917863", "0.2.0": "a3225b7"}
+"""This release opens their data, and runs beside their nodes."""
 ROOT: Final = Path(__file__).parents[2]
 
 
-def unpack_release(directory: Path, commit: str = RELEASE) -> Path:
-    """The package of that commit below `directory`; a node imports it with PYTHONPATH."""
+def unpack_release(directory: Path, release: str = "0.1.0") -> Path:
+    """The package of that release below `directory`; a node imports it with PYTHONPATH."""
+    commit = RELEASES[release]
     command = ["git", "-C", str(ROOT), "archive", commit, "restate_node"]
     packed = subprocess.run(command, capture_output=True)
     assert packed.returncode == 0, (

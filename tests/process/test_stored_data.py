@@ -3,13 +3,18 @@
 `stored/format-1-*.tar.gz` were written by b917863, by one node with four partitions. One node was
 stopped in order, the other with kill -9. They hold a deployment, state, outcomes under idempotency
 keys and a workflow's, and invocations that sleep, wait, are scheduled or paused.
+
+`stored/format-2-*.tar.gz` were written by a3225b7 in the same way. They also hold large values,
+scopes, rules, schedules and a backlog, and snapshots beside a trimmed log.
 """
 
 from __future__ import annotations
 
 import json
+import shutil
 import tarfile
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 from urllib.request import Request, urlopen
@@ -26,21 +31,29 @@ WAITING: Final = {"door": "suspended", "paused": "paused", "waiting": "pending"}
 """Invocations that go on only when a client or an operator acts, and their statuses."""
 DUE: Final = ("year", "scheduled")
 """Invocations that go on by themselves in December 2027: their status depends on the date."""
+DEFINITION: Final = ("target", "body", "scope", "cron", "every", "time_zone", "jitter", "overlap")
 
 
-@pytest.fixture(params=["format-1-stopped", "format-1-killed"])
-def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
+@contextmanager
+def started(name: str, tmp_path: Path, *keys: str, without: str = "") -> Iterator[NodeProcess]:
     """A node of this release on a copy of the directory."""
     clean_environment()
-    with tarfile.open(STORED / f"{request.param}.tar.gz") as archive:
+    with tarfile.open(STORED / f"{name}.tar.gz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         archive.extractall(tmp_path)
-    keys = ['cluster-name = "data-v1"', "default-num-partitions = 4"]
-    node = NodeProcess(tmp_path, "n1", keys)
+    if without:
+        shutil.rmtree(tmp_path / without)
+    node = NodeProcess(tmp_path, "n1", [*keys, "default-num-partitions = 4"])
     try:
         yield node.start().wait_ready()
     finally:
         end([node])
+
+
+@pytest.fixture(params=["format-1-stopped", "format-1-killed"])
+def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
+    with started(request.param, tmp_path, 'cluster-name = "data-v1"') as node:
+        yield node
 
 
 def query(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
@@ -58,7 +71,7 @@ def query(node: NodeProcess, sql: str) -> list[dict[str, Any]]:
     return eventually(rows, 60, sql, [node])[0]
 
 
-def test_everything_is_there(opened: NodeProcess) -> None:
+def test_everything_of_format_1_is_there(opened: NodeProcess) -> None:
     """Goal: an upgrade loses nothing. How: compare state, statuses and outcomes with the list that
     was made when the directory was written.
     """
@@ -77,3 +90,39 @@ def test_everything_is_there(opened: NodeProcess) -> None:
     ]
     assert outcomes == [(200, str(2 * number).encode()) for number in range(5)]
     assert http(f"{opened.ingress}/restate/workflow/Flow/w1/attach") == (200, b'"flow of Ada"')
+
+
+@pytest.mark.parametrize(
+    ("name", "without"), [("format-2-stopped", ""), ("format-2-killed", "data/n1/db")]
+)
+def test_everything_of_format_2_is_there(tmp_path: Path, name: str, without: str) -> None:
+    """Goal: the same for release 0.2.0, from its stores, and from its snapshots and log. How: as
+    above. The node runs no handlers, so nothing changes meanwhile.
+    """
+    keys = (
+        'cluster-name = "data-v2"',
+        "worker.disable-scheduler = true",
+        f'worker.snapshots.destination = "{(tmp_path / "snapshots").as_uri()}"',
+    )
+    with started(name, tmp_path, *keys, without=without) as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = query(node, "SELECT id, status FROM sys_invocation")
+        status = {row["id"]: row["status"] for row in rows}
+        assert status.keys() >= set(expected["invocations"])
+        assert {status[one] for one in expected["completed"]} == {"completed"}
+        assert {name: status[expected[name]] for name in WAITING} == WAITING
+        assert {status[one] for one in (*expected["narrow"][1:], *expected["halted"])} == {
+            "pending"
+        }
+        rules = {row["pattern"]: row for row in query(node, "SELECT * FROM sys_rules")}
+        assert all(rule.items() <= rules[rule["pattern"]].items() for rule in expected["rules"])
+        for schedule in expected["schedules"]:
+            found = json.loads(http(f"{node.admin}/schedules/{schedule['name']}")[1])
+            assert [found.get(key) for key in DEFINITION] == [
+                schedule.get(key) for key in DEFINITION
+            ]
+        scoped = query(node, "SELECT value_utf8 FROM state WHERE service_key = 'same'")
+        assert {'"in None"', '"in acme"', '"in other"'} <= {row["value_utf8"] for row in scoped}
+        code, large = http(f"{node.ingress}/restate/invocation/Work/large/pieces/attach")
+        parts = (f"result {number:07}".ljust(8192, ".") for number in range(256))
+        assert (code, json.loads(large)) == (200, "".join(parts))

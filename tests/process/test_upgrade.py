@@ -1,4 +1,4 @@
-"""A cluster of the released version is upgraded node by node while clients call it."""
+"""A cluster of an earlier release is upgraded node by node while clients call it."""
 
 from __future__ import annotations
 
@@ -15,21 +15,23 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize(
-    ("order", "back"),
+    ("earlier", "order", "back"),
     [
-        pytest.param((0, 1, 2), False, id="founder-first"),
-        pytest.param((2, 1, 0), True, id="founder-last-and-back", marks=pytest.mark.slow),
+        pytest.param("0.1.0", (0, 1, 2), False, id="0.1.0-founder-first"),
+        pytest.param("0.2.0", (2, 1, 0), False, id="0.2.0-founder-last"),
+        pytest.param("0.1.0", (2, 1, 0), True, id="0.1.0-and-back", marks=pytest.mark.slow),
+        pytest.param("0.2.0", (0, 1), True, id="0.2.0-and-back", marks=pytest.mark.slow),
     ],
 )
 def test_a_cluster_is_upgraded_under_load(
-    tmp_path: Path, order: tuple[int, ...], back: bool
+    tmp_path: Path, earlier: str, order: tuple[int, ...], back: bool
 ) -> None:
     """Goal: an upgrade neither loses nor repeats a call, nor does the way back. How: three nodes of
     the released version, clients that count, each node stopped and started with the other version,
     all counts compared.
     """
     clean_environment()
-    release = unpack_release(tmp_path / "release")
+    release = unpack_release(tmp_path / "release", earlier)
     nodes = trio(tmp_path)
     load = CountingLoad(nodes, clients=6)
     changes = [(index, None) for index in order] + [(index, release) for index in order if back]
