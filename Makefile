@@ -1,6 +1,6 @@
 # Everything happens in .venv, made on first use (make PYTHON=python3.12 chooses its interpreter).
-# Installing again happens only when pyproject.toml has changed. It compiles, too: where Python may
-# not write what it compiles (PYTHONDONTWRITEBYTECODE), each start would do that again.
+# Installing again happens only when pyproject.toml or constraints.txt has changed. It compiles, too:
+# where Python may not write what it compiles (PYTHONDONTWRITEBYTECODE), each start would do that again.
 
 # By default, the first supported Python that was built with PGO: it is faster. Otherwise python3.
 IS_FAST := import ensurepip, sys, restate_node; \
@@ -13,9 +13,10 @@ BASE_DIR ?= cluster-data
 SEEDS ?= 50
 N ?= 1
 ARGS ?=
+PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check lint types test test-processes test-units test-simulator test-slow sim bench protos config screenshots clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-simulator test-slow sim bench protos config screenshots clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -50,8 +51,19 @@ test-units:
 test-simulator:
 	@$(call quietly,tests/sim)
 
-check: lint ## the fast part: lint, and the tests that start no process
-	$(BIN)/pytest -m 'not slow and not process' tests/tidy tests/types tests/wire tests/protocol
+check: $(VENV)/installed-dev ## in under a minute: style, layers, types of changed files, tests of types, bytes and decisions
+	@$(MAKE) --no-print-directory -j2 check-decisions check-rules
+
+check-decisions:
+	@$(call quietly,tests/types tests/wire tests/protocol)
+
+# The changes since the last push, or else since the last commit.
+CHANGED = $(wildcard $(shell { git diff --name-only @{upstream} || git diff --name-only HEAD; \
+    git ls-files --others --exclude-standard; } 2> /dev/null | grep -E '^(restate_node|benchmarks)/.*\.py$$' | grep -v /pb/))
+
+check-rules: style
+	$(if $(CHANGED),$(BIN)/pyright $(CHANGED))
+	@$(call quietly,tests/tidy)
 
 test-slow: $(VENV)/installed-dev ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
@@ -62,10 +74,12 @@ sim: $(VENV)/installed-dev ## simulated clusters with faults, two at a time: mak
 bench: $(VENV)/installed-dev ## append throughput of a cluster of three processes
 	$(BIN)/python -m benchmarks.append $(ARGS)
 
-lint: $(VENV)/installed-dev ## style, format, layers
+lint: style ## style, format, layers
+	$(BIN)/lint-imports
+
+style: $(VENV)/installed-dev
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/lint-imports
 
 types: $(VENV)/installed-dev ## pyright, strict
 	$(BIN)/pyright
@@ -73,10 +87,14 @@ types: $(VENV)/installed-dev ## pyright, strict
 protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 	$(BIN)/python protos/generate.py
 
-config: $(VENV)/installed ## write the example files and the generated pages of the manual again
+config: $(VENV)/installed ## write the example file and the generated pages of the manual again
 	$(BIN)/python -m restate_node.node.config.files
 	$(BIN)/python docs/generate.py
 	$(BIN)/python docs/dashboard.py
+
+lock: $(VENV)/installed-dev ## write constraints.txt again; ARGS=--upgrade takes the newest versions
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras --no-annotate --no-header \
+	    --output-file constraints.txt pyproject.toml $(ARGS)
 
 screenshots: $(VENV)/installed-dev ## take the pictures of docs/page.md again; needs Chromium
 	$(BIN)/python -m tests.page.screenshots $(ARGS)
@@ -95,12 +113,12 @@ $(VENV)/created:
 	$(PYTHON) -m venv $(VENV)
 	@touch $@
 
-$(VENV)/installed: pyproject.toml | $(VENV)/created
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable .
+$(VENV)/installed: pyproject.toml constraints.txt | $(VENV)/created
+	$(PIP_INSTALL) --editable .
 	@$(BIN)/python -m compileall -q restate_node
 	@touch $@
 
-$(VENV)/installed-dev: pyproject.toml | $(VENV)/created
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[dev]'
+$(VENV)/installed-dev: pyproject.toml constraints.txt | $(VENV)/created
+	$(PIP_INSTALL) --editable '.[dev]'
 	@$(BIN)/python -m compileall -q restate_node
 	@touch $@ $(VENV)/installed

@@ -12,10 +12,10 @@ ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 WORKDIR /source
 RUN python3 -m venv /opt/restate-node
 # What the package needs changes rarely: a layer of its own.
-COPY pyproject.toml ./
+COPY pyproject.toml constraints.txt ./
 RUN python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' \
         > requirements.txt \
-    && /opt/restate-node/bin/pip install -r requirements.txt
+    && /opt/restate-node/bin/pip install -c constraints.txt -r requirements.txt
 COPY README.md LICENSE ./
 COPY restate_node ./restate_node
 # Descriptions of Amazon's services take 27 MB: keep those that a node asks, for credentials too.

@@ -66,3 +66,22 @@ def test_an_installation_runs_the_first_service(
         programs = shell.paste(". .venv/bin/activate; which restate-node restatectl")
         assert programs.count(str(tmp_path)) == 2, printed
         walk(shell)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_lowest_versions_run_the_first_service(tmp_path: Path, source: Path) -> None:
+    """Goal: the package works in an environment that has older libraries. How: install the lowest
+    versions that pyproject.toml allows, paste the first service, and query with a shortcut.
+    """
+    uv = Path(sys.executable).with_name("uv")
+    with terminal(tmp_path, FEW_PARTITIONS) as shell:
+        shell.paste(
+            f"{NEW_ENVIRONMENT}; {uv} pip install --quiet --resolution lowest-direct "
+            f"-r {source}/pyproject.toml; pip install --quiet --no-deps {source}"
+        )
+        ports = walk(shell)
+        query = '{"query": "SELECT target FROM sys_invocation ORDER BY created_at DESC LIMIT 1"}'
+        asking = f"curl -s localhost:{ports['19070']}/query -H accept:application/json -d '{query}'"
+        assert "Greeter/greet" in shell.paste(asking)
+        assert "restate_uptime" in shell.paste(f"curl -s localhost:{ports['15122']}/metrics")

@@ -55,9 +55,9 @@ def test_a_node_is_killed_in_mid_handler(tmp_path: Path) -> None:
         walk(shell)
 
 
-def walk(shell: Shell) -> None:
+def walk(shell: Shell) -> dict[str, int]:
     """Paste every block, on free ports; compare the output with the page and the node's generation
-    with the one before the crash.
+    with the one before the crash. Returns the ports, by those of the page.
     """
     ports = {shown: free_base(Random(), 1, 1) + 1 for shown in OWN}
     *before, crash, after = pastes(with_ports(first_service(), ports))
@@ -68,3 +68,4 @@ def walk(shell: Shell) -> None:
     assert generation(perform(shell, nodes)) == 2
     perform(shell, crash)
     assert generation(perform(shell, after)) == 3
+    return ports

@@ -1,0 +1,48 @@
+"""pyproject.toml declares what the package imports, and constraints.txt has a version that fits."""
+
+from __future__ import annotations
+
+import sys
+import tomllib
+from importlib.metadata import packages_distributions
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.tidy.sources import PACKAGE, ROOT, imported, of_package
+
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+EXTRAS = PROJECT["optional-dependencies"]
+NEEDED = [Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"]]
+LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
+OF_THE_USER = {"pytest"}
+"""Only pytest loads the plugin."""
+
+
+def test_each_import_is_declared() -> None:
+    """Goal: no library comes only by way of another. How: imports against the dependencies."""
+    declared = {canonicalize_name(needed.name) for needed in NEEDED}
+    used = {name.split(".")[0] for source in of_package() for _, name in imported(source.tree)}
+    providers = packages_distributions()
+    undeclared = [
+        name
+        for name in sorted(used - sys.stdlib_module_names - {PACKAGE} - OF_THE_USER)
+        if declared.isdisjoint(map(canonicalize_name, providers[name]))
+    ]
+    assert undeclared == []
+
+
+def test_libraries_below_1_0_have_an_upper_bound() -> None:
+    """Goal: a release that renames things breaks no installation. How: read the ranges."""
+    ranges = {str(needed): str(needed.specifier) for needed in NEEDED}
+    assert [name for name, text in ranges.items() if ">=0." in text and "<" not in text] == []
+
+
+def test_the_locked_versions_fit() -> None:
+    """Goal: `make lock` was run, and named no index. How: each line is a pin within the ranges."""
+    pins = [Requirement(line) for line in LOCKED]
+    assert all(pin.url is None and str(pin.specifier).startswith("==") for pin in pins)
+    for needed in (*NEEDED, *map(Requirement, EXTRAS["dev"])):
+        name = canonicalize_name(needed.name)
+        versions = [str(pin.specifier)[2:] for pin in pins if pin.name == name]
+        assert versions and all(version in needed.specifier for version in versions), name
