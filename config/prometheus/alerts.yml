@@ -13,7 +13,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.cluster_name }} have no leader"
-          description: "Their calls wait. `restatectl status` shows the partitions and the nodes."
+          description: "Their calls wait. `restatectl status` shows the nodes, and `restatectl partitions list` the leaders."
 
       # A replica that cannot reach its log knows of no lag, so the second part compares replicas.
       - alert: RestateReplicaStuck

@@ -45,4 +45,6 @@ class InvocationRetryOptions:
         OnAttemptsExhausted,
         choice("What happens after the last attempt.", OnAttemptsExhausted, "on-max-attempts"),
     ] = OnAttemptsExhausted.PAUSE
-    interval_max_ms: Annotated[int, duration("Longest pause.", "max-interval")] = MINUTE_MS
+    interval_max_ms: Annotated[
+        int, duration("Longest pause; up to 30 % are added at random.", "max-interval")
+    ] = MINUTE_MS
