@@ -192,8 +192,7 @@ class ClusterWorld:
 
     async def _alive_again(self, former: GenerationalNodeId) -> None:
         assert self._node is not None
-        assert self._node.membership is not None
-        await self._node.membership.alive.until(
+        await self._node.parts.membership.alive.until(
             lambda alive: any(
                 node.id == former.id and node.generation > former.generation for node in alive
             )
@@ -202,8 +201,7 @@ class ClusterWorld:
     @property
     def _bifrost(self) -> Bifrost:
         assert self._node is not None
-        assert self._node.bifrost is not None, "the node is ready"
-        return self._node.bifrost
+        return self._node.parts.log.bifrost
 
 
 @asynccontextmanager

@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 
 from restate_node.node.node import Node
+from restate_node.node.start_roles import services_of
 from restate_node.protocol.partition import tables
 from restate_node.roles.worker.context import LeadershipListeners, WorkerContext
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
@@ -116,7 +117,6 @@ def repository_of(node: Node, objects: ObjectStore, prefix: str) -> SnapshotRepo
 
 def _context(node: Node, options: SnapshotOptions) -> WorkerContext:
     assert node.cache.me is not None
-    assert node.bifrost is not None, "the node is ready"
     no_listeners = LeadershipListeners(
         announce=lambda partition, epoch: None,
         on_leader=lambda log, partition: None,
@@ -125,12 +125,12 @@ def _context(node: Node, options: SnapshotOptions) -> WorkerContext:
     return WorkerContext(
         me=node.cache.me,
         disk=node.ports.disk,
-        log=node.bifrost,
+        log=node.parts.log.bifrost,
         metadata=node.client,
         tasks=node.tasks,
         clock=node.ports.clock,
         rng=Random(os.urandom(8)),
         options=replace(node.options.worker, snapshots=options),
         listeners=no_listeners,
-        services=node.services(),
+        services=services_of(node),
     )

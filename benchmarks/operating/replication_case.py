@@ -100,8 +100,7 @@ async def measure_replication(directory: Path, rounds: int) -> ReplicationFigure
 
 
 async def _raise(node: Node) -> _Raised:
-    calls = node.calls
-    assert calls is not None, "the node is ready"
+    calls = node.parts.calls
     writers = [_Writer(calls, key_of(node, PartitionId(number))) for number in range(LOGS)]
     running = [asyncio.create_task(writer.run()) for writer in writers]
     try:
@@ -131,7 +130,7 @@ def _longest(writers: list[_Writer]) -> float:
 
 async def _set_replication(node: Node, copies: int) -> None:
     """What `restatectl config set --log-replication` sends."""
-    assert node.cluster_ctrl is not None, "the node is ready"
+    assert node.parts.admin is not None, "the node has all roles"
     logs, table = node.cache.logs.value, node.cache.partition_table.value
     current = ClusterConfiguration.of(logs, table)
     provider = replace(current.provider, replication=ReplicationProperty.of_nodes(copies))
@@ -139,7 +138,7 @@ async def _set_replication(node: Node, copies: int) -> None:
     request = cluster_ctrl_pb2.SetClusterConfigurationRequest(
         cluster_configuration=configuration_message(wanted)
     )
-    await node.cluster_ctrl.set_cluster_configuration(request)
+    await node.parts.admin.cluster_ctrl.set_cluster_configuration(request)
 
 
 def _are_raised(logs: Logs) -> bool:

@@ -32,8 +32,7 @@ BLOCK_BYTES = 512
 
 async def measure_trim(world: ClusterWorld, records: int) -> TrimFigures:
     """Fill the benchmark's log, trim all of it, watch the disk. Raises WorldFailed."""
-    bifrost = world.node.bifrost
-    assert bifrost is not None, "the node is ready"
+    bifrost = world.node.parts.log.bifrost
     before = await asyncio.to_thread(_disk_bytes, world.directory)
     await _append(world, records)
     full = await asyncio.to_thread(_disk_bytes, world.directory)

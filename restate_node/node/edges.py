@@ -18,6 +18,7 @@ from restate_node.node.ingress.server import ingress_api
 from restate_node.node.metrics import registry_of
 from restate_node.node.node import Node
 from restate_node.node.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
+from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
 from restate_node.node.schedules import schedule_control
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.flow_control import FlowControl
@@ -133,22 +134,22 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     rows = _serve(NodeCtlSvc, handlers)
     rows += _serve(MetadataProxySvc, MetadataProxyHandlers(node.client))
     rows += _serve(OperatorSvc, _operator(node))
-    rows += _late(OperatorSvc, RepairService, lambda: _repairs(node))
+    rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
     if node.has_role(Role.WORKER):
         rows += _late(OperatorSvc, SnapshotsSvc, lambda: _snapshots(node))
     if node.has_role(Role.LOG_SERVER):
         rows += _late(
-            LogServerMethods, LogServerSvc, lambda: LogServerSvc(_started(node.log_server))
+            LogServerMethods, LogServerSvc, lambda: LogServerSvc(_log_server(node).server)
         )
     if node.metadata_server is not None:
         rows += _serve(MetadataServerSvc, MetadataServerHandlers(node.metadata_server))
         recovery = RecoveryHandlers(node.metadata_server)
         rows.append(UnaryHandler(OperatorSvc.RecoverMetadata, recovery.recover))
     if node.has_role(Role.ADMIN):
-        rows += _late(ClusterCtrlSvc, ClusterCtrl, lambda: node.cluster_ctrl)
-        rows += _late(ClusterCtrlSvc, QueryService, lambda: node.query_service)
+        rows += _late(ClusterCtrlSvc, ClusterCtrl, lambda: _admin(node).cluster_ctrl)
+        rows += _late(ClusterCtrlSvc, QueryService, lambda: _admin(node).query_service)
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
-        explain = partial(_call, explain_invocation, lambda: node.calls)
+        explain = partial(_call, explain_invocation, lambda: _running(node).calls)
         rows.append(UnaryHandler(OperatorSvc.ExplainInvocation, explain))
     return rows
 
@@ -171,10 +172,10 @@ def admin_api(node: Node) -> AsgiApplication:
             defaults=node.handler_defaults,
             nodes=node.cache.nodes,
             registry=registry,
-            patcher=StatePatcher(node.cache, _started(node.membership), node.fabric),
-            controls=InvocationControl(_started(node.calls), node.ports.stream()),
+            patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
+            controls=InvocationControl(node.parts.calls, node.ports.stream()),
             schedules=schedule_control(node, node.ports.stream()),
-            flow=FlowControl(RuleStore(node.client), node.cache, _started(node.calls), node.clock),
+            flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,
@@ -191,7 +192,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             node_name=node.options.node_name or "",
             read_only=node.options.admin.web_ui_read_only,
             rule=_page_rule(node.options),
-            cluster=_started(node.cluster_sources),
+            cluster=_admin(node).sources,
             activity=Activity(_query_engine(node), node.clock),
             clock=node.clock,
             ingress=ingress_api(node.ingress_parts()),
@@ -208,10 +209,9 @@ def _page_rule(options: NodeOptions) -> PageRule:
 
 
 def _query_engine(node: Node) -> QueryEngine:
-    membership = _started(node.membership)
     return user_engine(
         node.cache,
-        membership,
+        node.parts.membership,
         node.fabric,
         lambda: node.cache.schema.value,
         node.queries,
@@ -235,42 +235,58 @@ def _operator(node: Node) -> OperatorHandlers:
     """The methods that our `restatectl` calls beyond Restate's interface."""
 
     def alive() -> frozenset[GenerationalNodeId]:
-        return _started(node.membership).alive.value
+        return _running(node).membership.alive.value
 
     def log_events(log: LogId) -> Iterable[DecisionEvent]:
-        return () if node.bifrost is None else node.improvement.events_of(log)
+        return () if node.running is None else node.running.log.improvement.events_of(log)
 
     def partition_events(partition: PartitionId) -> Iterable[DecisionEvent]:
-        return () if node.controller is None else node.controller.events_of(partition)
+        admin = node.running and node.running.admin
+        return () if admin is None else admin.controller.events_of(partition)
 
     sources = OperatorSources(alive, log_events, partition_events)
     return OperatorHandlers(node.cache, node.client, sources)
 
 
-def _repairs(node: Node) -> RepairService | None:
+def _running(node: Node) -> RunningNode:
+    if node.running is None:
+        raise GrpcError(StatusCode.UNAVAILABLE, "the node is starting up")
+    return node.running
+
+
+def _admin(node: Node) -> AdminParts:
+    admin = _running(node).admin
+    assert admin is not None, "only an admin node serves this"
+    return admin
+
+
+def _log_server(node: Node) -> LogServerParts:
     if not node.has_role(Role.LOG_SERVER):
         text = "this node does not have the role log-server: choose one that has it"
         raise GrpcError(StatusCode.FAILED_PRECONDITION, text)
-    return node.repairs
+    log_server = _running(node).log_server
+    assert log_server is not None, "the node has the role"
+    return log_server
 
 
-def _snapshots(node: Node) -> SnapshotsSvc | None:
-    return node.worker and SnapshotsSvc(node.snapshots, node.tasks)
+def _snapshots(node: Node) -> SnapshotsSvc:
+    worker = _running(node).worker
+    assert worker is not None, "only a worker serves this"
+    return SnapshotsSvc(worker.snapshots, node.tasks)
 
 
-def _schedules(node: Node) -> ScheduleService | None:
-    return node.calls and ScheduleService(schedule_control(node, node.ports.stream()))
+def _schedules(node: Node) -> ScheduleService:
+    _running(node)
+    return ScheduleService(schedule_control(node, node.ports.stream()))
 
 
 def _serve(service: type, handlers: object) -> list[AnyHandler]:
     return _late(service, type(handlers), lambda: handlers)
 
 
-def _late(
-    service: type, kind: type[Handlers], find: Callable[[], Handlers | None]
-) -> list[AnyHandler]:
-    """Serve the methods of `service` that the class `kind` has. They raise UNAVAILABLE until `find`
-    returns its instance, which is when the node has joined.
+def _late(service: type, kind: type[Handlers], find: Callable[[], Handlers]) -> list[AnyHandler]:
+    """Serve the methods of `service` that the class `kind` has. `find` returns its instance, or
+    raises UNAVAILABLE while the node starts.
     """
     rows: list[AnyHandler] = []
     for name, method in vars(service).items():
@@ -283,10 +299,4 @@ def _late(
 
 
 def _call(handle: Callable[..., Any], find: Callable[[], object], request: object) -> Any:
-    return handle(_started(find()), request)
-
-
-def _started(handlers: Handlers | None) -> Handlers:
-    if handlers is None:
-        raise GrpcError(StatusCode.UNAVAILABLE, "the node is starting up")
-    return handlers
+    return handle(find(), request)

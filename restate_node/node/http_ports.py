@@ -37,7 +37,7 @@ def main_ingress_server(
 
 def _sharing(node: Node) -> PortSharing | None:
     """Pass connections to the ingress processes: all, or with `auto` only those of a busy port."""
-    processes, supervisor = node.ports.processes, node.supervisor
+    processes, supervisor = node.ports.processes, node.parts.supervisor
     if not isinstance(processes, RealProcesses) or supervisor is None:
         return None
 

@@ -109,14 +109,14 @@ def _cluster(node: Node) -> Readings:
     yield metrics.LOGS, len(node.cache.logs.value.chains)
     for kind, version in node.cache.versions()._asdict().items():
         yield (metrics.METADATA_VERSION, kind), version
-    if node.bifrost is not None:
-        yield metrics.RECORDS_COMMITTED, node.provider.committed_records
-    if node.log_server is not None:
-        yield metrics.LOG_SERVER_READY, int(node.log_server.is_ready)
-    if node.membership is not None:
-        states = Counter(node.membership.states.value.values())
-        yield from (((metrics.NODES, one.name.lower()), states[one]) for one in NodeLiveness)
-        yield from (((metrics.FORMER_NODES, one.value), states[one]) for one in states)
+    if (running := node.running) is None:
+        return
+    yield metrics.RECORDS_COMMITTED, running.log.provider.committed_records
+    if running.log_server is not None:
+        yield metrics.LOG_SERVER_READY, int(running.log_server.server.is_ready)
+    states = Counter(running.membership.states.value.values())
+    yield from (((metrics.NODES, one.name.lower()), states[one]) for one in NodeLiveness)
+    yield from (((metrics.FORMER_NODES, one.value), states[one]) for one in states)
 
 
 def _raft(node: Node) -> Readings:

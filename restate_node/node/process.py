@@ -308,8 +308,10 @@ async def _caught_up(node: Node) -> Sequence[ProcessorStatus]:
     """Wait until all partitions of this node are active, and return their statuses. After a minute,
     return an empty list.
     """
-    for _ in range(LOOKS_MAX if node.worker is not None else 0):
-        statuses = node.worker.statuses() if node.worker is not None else []
+    if node.partitions is None:
+        return []
+    for _ in range(LOOKS_MAX):
+        statuses = node.partitions.statuses()
         if statuses and all(status.replay_status is ReplayStatus.ACTIVE for status in statuses):
             return statuses
         await asyncio.sleep(LOOK_S)

@@ -15,7 +15,6 @@ from restate_node.types.execution.schema import ResolvedHandler
 
 def schedule_control(node: Node, rng: random.Random) -> ScheduleControl:
     """Create the schedule control of a node that is ready."""
-    assert node.calls is not None, "a node that is ready has them"
 
     def handler(service: str, name: str, argument: bytes) -> ResolvedHandler:
         found = node.cache.schema.value.handler(service, name, node.handler_defaults)
@@ -29,4 +28,6 @@ def schedule_control(node: Node, rng: random.Random) -> ScheduleControl:
             raise InvalidSchedule(f"the handler does not accept this body: {refused}") from None
         return found
 
-    return ScheduleControl(node.calls, handler, node.record_limit.cluster_format, node.clock, rng)
+    return ScheduleControl(
+        node.parts.calls, handler, node.record_limit.cluster_format, node.clock, rng
+    )

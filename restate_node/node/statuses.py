@@ -41,8 +41,9 @@ def statuses_of(node: Node) -> Statuses:
 def _log_server(node: Node) -> LogServerStatus:
     if not node.has_role(Role.LOG_SERVER):
         return LogServerStatus.UNKNOWN
-    if node.log_server is None:
+    parts = node.running and node.running.log_server
+    if parts is None:
         return LogServerStatus.STARTING_UP
-    if node.log_server.awaits_space:
+    if parts.server.awaits_space:
         return LogServerStatus.FAILSAFE
-    return _LOG_SERVER[node.log_server.state]
+    return _LOG_SERVER[parts.server.state]

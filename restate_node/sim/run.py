@@ -301,7 +301,7 @@ class SimulatedRun:
     def _is_well(self) -> bool:
         led: set[int] = set()
         for life in self.world.lives:
-            for status in life.node.worker.statuses() if life.node.worker else []:
+            for status in life.node.partitions.statuses() if life.node.partitions else []:
                 if status.replay_status is not ReplayStatus.ACTIVE:
                     return False
                 if status.effective_mode is RunMode.LEADER:
@@ -361,7 +361,9 @@ class SimulatedRun:
 
     def _dump_states(self) -> None:
         for life in self.world.lives:
-            for _, store in sorted(life.node.worker.stores().items() if life.node.worker else []):
+            for _, store in sorted(
+                life.node.partitions.stores().items() if life.node.partitions else []
+            ):
                 dump_state(self.recorder, life.name, store)
 
     def _spawn(self, life: NodeLife, client: Coroutine[Any, Any, None], name: str) -> None:

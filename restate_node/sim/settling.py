@@ -94,7 +94,7 @@ class Settling:
 
     def _led(self) -> Iterator[PartitionStore]:
         for life in self.world.lives:
-            worker = life.node.worker
+            worker = life.node.partitions
             for status in worker.statuses() if worker is not None else []:
                 store = worker.stores().get(status.partition) if worker is not None else None
                 if status.effective_mode is RunMode.LEADER and store is not None:

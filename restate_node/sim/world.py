@@ -96,8 +96,7 @@ class NodeLife:
 
     @property
     def bifrost(self) -> Bifrost:
-        assert self.node.bifrost is not None, "a ready node has a log"
-        return self.node.bifrost
+        return self.node.parts.log.bifrost
 
     def record(
         self,
@@ -200,7 +199,7 @@ class World:
     @property
     def all_ready(self) -> bool:
         lost = [host for host in self.machines.values() if host.has_lost_store]
-        supervisors = [life.node.supervisor for life in self.lives if life.node.supervisor]
+        supervisors = [found for life in self.lives if (found := life.node.parts.supervisor)]
         processes = len(self.lives) + sum(len(supervisor.ready()) for supervisor in supervisors)
         return processes == (len(self.machines) - len(lost)) * self.options.scenario.processes
 

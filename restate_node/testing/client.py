@@ -445,8 +445,7 @@ def _read(
 
 
 def _calls(node: Node) -> PartitionCalls:
-    assert node.calls is not None, "a node that is ready has them"
-    return node.calls
+    return node.parts.calls
 
 
 def _invocations(node: Node) -> InvocationClient:

@@ -266,7 +266,7 @@ class Machines:
     def _is_asking(self) -> bool:
         """Whether a call waits before its next attempt to reach a leader."""
         nodes = (machine.node for machine in self.ready)
-        return any(node and node.calls and node.calls.pausing_count for node in nodes)
+        return any(node and node.parts.calls.pausing_count for node in nodes)
 
     @property
     def progress(self) -> tuple[tuple[str, int, int], ...]:
@@ -279,16 +279,16 @@ class Machines:
 
 
 def _statuses(node: Node | None) -> list[ProcessorStatus]:
-    return [] if node is None or node.worker is None else node.worker.statuses()
+    return [] if node is None or node.partitions is None else node.partitions.statuses()
 
 
 def _sees(
     node: Node, lives: frozenset[GenerationalNodeId], led: dict[PartitionId, GenerationalNodeId]
 ) -> bool:
     """Whether the node's view of living nodes and leaders is correct."""
-    if node.membership is None or node.membership.alive.value != lives:
+    if node.parts.membership.alive.value != lives:
         return False
-    leaders = node.membership.leaders.value
+    leaders = node.parts.membership.leaders.value
     return led == {number: leaders[number].node for number in led if number in leaders}
 
 

@@ -54,7 +54,7 @@ def _has_replicas(nodes: Sequence[Node], partitions: int) -> bool:
     replicas = Counter(
         status.partition
         for node in nodes
-        for status in (node.worker.statuses() if node.worker is not None else ())
+        for status in (node.partitions.statuses() if node.partitions is not None else ())
         if status.replay_status is ReplayStatus.ACTIVE
     )
     return len(replicas) == partitions and min(replicas.values()) >= REPLICAS_MIN

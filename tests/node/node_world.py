@@ -64,7 +64,7 @@ class NodeWorld:
 
     def leads(self, name: str) -> int:
         """How many partitions the node leads."""
-        worker = self.nodes[name].worker
+        worker = self.nodes[name].partitions
         assert worker is not None
         modes = [status.detailed_mode for status in worker.statuses()]
         return modes.count(DetailedRunMode.LEADER)

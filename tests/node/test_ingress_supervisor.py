@@ -44,10 +44,10 @@ def simulated(test):
 async def test_a_process_with_an_old_schema_gets_no_clients(world, node, children) -> None:
     """Goal: a client sees what it has registered. Method: change the schema, and ask at once."""
     node.cache.install(MetadataKind.SCHEMA, replace(node.cache.schema.value, version=7))
-    assert node.supervisor.choose() is None
+    assert node.parts.supervisor.choose() is None
     await node.synchronize()
     assert children[0].ingress.cache.schema.value.version == 7
-    assert node.supervisor.choose() == 1
+    assert node.parts.supervisor.choose() == 1
 
 
 @simulated
@@ -57,7 +57,7 @@ async def test_a_process_confirms_a_large_schema_once_it_has_it(world, node, chi
     node.cache.install(MetadataKind.SCHEMA, large)
     await node.synchronize()
     assert children[0].ingress.cache.schema.value == large
-    assert node.supervisor.choose() == 1
+    assert node.parts.supervisor.choose() == 1
 
 
 @simulated
@@ -65,10 +65,10 @@ async def test_a_hanging_process_is_avoided_and_replaced(world, node, children) 
     """Goal: a frozen process costs only its own clients. Method: freeze it."""
     world.loop.pause(children[0].incarnation)
     await asyncio.sleep(3)
-    assert node.supervisor.choose() is None
+    assert node.parts.supervisor.choose() is None
     await asyncio.sleep(SILENT_S_MAX)
     assert [child.incarnation.alive for child in children] == [False, True]
-    assert node.supervisor.choose() == 1
+    assert node.parts.supervisor.choose() == 1
 
 
 @simulated

@@ -11,6 +11,7 @@ import pytest
 
 from restate_node.node import boot
 from restate_node.node.marker import MARKER_FILE, MarkerError, binary_version
+from restate_node.node.start_roles import services_of
 from restate_node.roles.log_server.log_store import DIRECTORY as LOG_STORE
 from restate_node.roles.log_server.log_store import METADATA
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
@@ -284,6 +285,6 @@ def test_a_disabled_scheduler_has_no_slots(is_disabled: bool, slots: int) -> Non
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1", worker=WorkerOptions(disable_scheduler=is_disabled))
         await world.ready("node-1")
-        assert world.nodes["node-1"].services().slots.shares.limit == slots
+        assert services_of(world.nodes["node-1"]).slots.shares.limit == slots
 
     run(scenario)

@@ -207,7 +207,7 @@ def test_starts_of_an_earlier_release_are_no_rollback(monkeypatch) -> None:
             with monkeypatch.context() as patch:
                 if is_earlier:
                     patch.setattr(StoreGenerations, "record", nothing)
-                    patch.setattr("restate_node.node.node.record_generation", nothing)
+                    patch.setattr("restate_node.node.start_roles.record_generation", nothing)
                 await start(world, *ALL)
                 for name in ALL:
                     world.kill(name)

@@ -40,7 +40,7 @@ def test_a_node_leads_until_its_requests_have_ended(error: Exception | None) -> 
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(3600)
             await asyncio.sleep(2)
-            was_alive.append(node.cache.me in node.membership.alive.value)
+            was_alive.append(node.cache.me in node.parts.membership.alive.value)
 
         node.tasks.spawn(TaskKind.INGRESS, "port", port())
         await asyncio.sleep(1)

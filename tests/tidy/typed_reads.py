@@ -5,7 +5,7 @@ annotated, so a few rules find the class of an expression:
 
     a parameter, a field, a property   its annotation
     x = y, self.x = y                  the class of y
-    x.y                                the class of field y of x
+    x.y                                the class of field y of x, or of a direct base of x
     X(...)                             X
 
 An expression that these rules do not cover has no class, and its reads do not count.
@@ -33,6 +33,7 @@ class _Known:
         default_factory=lambda: defaultdict[tuple[str, str], Classes](frozenset)
     )
     """By class and name."""
+    bases: dict[str, Classes] = field(default_factory=dict[str, Classes])
     reads: set[tuple[str, str]] = field(default_factory=set[tuple[str, str]])
 
 
@@ -60,6 +61,7 @@ def _read_module(known: _Known, source: Source) -> Iterator[_Function]:
     for node in ast.walk(source.tree):
         if isinstance(node, ast.ClassDef):
             owner = f"{module}.{node.name}"
+            known.bases[owner] = NONE.union(*(_annotated(names, base) for base in node.bases))
             owners |= dict.fromkeys(node.body, owner)
             known.attributes |= {(owner, name): found for name, found in _declared(names, node)}
     for function in functions(source.tree):
@@ -156,6 +158,7 @@ class _Function:
                 return self._variables.get(name, NONE)
             case ast.Attribute(value, name):
                 owners = self._classes(value)
+                owners = owners.union(*(self._known.bases.get(owner, NONE) for owner in owners))
                 return NONE.union(*(self._known.attributes[owner, name] for owner in owners))
             case ast.Call(ast.Name(name)):
                 return self._names.get(name, NONE)

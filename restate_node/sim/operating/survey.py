@@ -99,7 +99,7 @@ def leader_of(world: World, partition: int) -> int | None:
 
 def _replicas(world: World, partition: int) -> Iterator[tuple[int, ProcessorStatus]]:
     for life in world.lives:
-        me, worker = life.node.cache.me, life.node.worker
+        me, worker = life.node.cache.me, life.node.partitions
         for status in worker.statuses() if worker else []:
             if status.partition == partition and me is not None:
                 yield me.id, status

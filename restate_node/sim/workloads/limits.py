@@ -27,11 +27,11 @@ PAUSE_SECONDS: Final = 0.4
 
 async def run(life: NodeLife, stage: Stage) -> None:
     node, load = life.node, stage.load
-    assert load is not None and node.calls is not None, "a ready node in a run with invocations"
+    assert load is not None, "the run has invocations"
     if load.limits_seed is None:
         return
     rng = Random(f"{load.limits_seed}/{life.incarnation!r}")
-    flow = FlowControl(RuleStore(node.client), node.cache, node.calls, node.clock)
+    flow = FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock)
     await _change_rules(flow, rng)
     while stage.writing:
         if _has_room(stage.book):

@@ -47,9 +47,8 @@ class Meddler:
 
     def __init__(self, life: NodeLife) -> None:
         node = life.node
-        assert node.calls is not None, "a ready node can call partitions"
         self._life = life
-        self._control = InvocationControl(node.calls, Random(life.rng.getrandbits(64)))
+        self._control = InvocationControl(node.parts.calls, Random(life.rng.getrandbits(64)))
 
     async def order(self, control: Control, invocation: RawInvocationId) -> Controlled | None:
         """Send the order until there is a result. Returns None if no leader answers."""

@@ -22,7 +22,7 @@ async def run(life: NodeLife, stage: Stage) -> None:
     """
     del stage
     last: dict[int, tuple[object, ...]] = {}
-    worker = life.node.worker
+    worker = life.node.partitions
     while worker is not None:
         for status in worker.statuses():
             interval = int(life.recorder.now() / REPEAT_SECONDS)

@@ -23,8 +23,7 @@ async def run(life: NodeLife, stage: Stage) -> None:
     load, node = stage.load, life.node
     if load is None or Kind.REGISTER not in load.kinds:
         return
-    assert node.membership is not None, "a ready node is a member"
-    patcher = StatePatcher(node.cache, node.membership, node.fabric)
+    patcher = StatePatcher(node.cache, node.parts.membership, node.fabric)
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         key = f"r{life.rng.randrange(load.keys_max)}"

@@ -1,0 +1,75 @@
+"""What a node has once it has started. Only a role that the node does not have is None.
+
+`node.start` and `node.start_roles` build these values.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from restate_node.bifrost.auto_improvement import AutoImprovement
+from restate_node.bifrost.log import Bifrost
+from restate_node.bifrost.replicated.provider import ReplicatedProvider
+from restate_node.cluster.membership import Membership
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.node.ingress.supervisor import IngressSupervisor
+from restate_node.roles.admin.controller.driver import Controller
+from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.grpc.repair_service import RepairService
+from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.sql.query_service import QueryService
+from restate_node.roles.log_server.service import LogServer
+from restate_node.roles.worker.manager import PartitionManager
+from restate_node.roles.worker.snapshots.repository import (
+    SnapshotRepository,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class LogParts:
+    """The log. Every node has it, because workers write to it and admins inspect it."""
+
+    bifrost: Bifrost
+    provider: ReplicatedProvider
+    improvement: AutoImprovement
+
+
+@dataclass(frozen=True, slots=True)
+class LogServerParts:
+    """The role log-server."""
+
+    server: LogServer
+    repairs: RepairService
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerParts:
+    """The role worker."""
+
+    partitions: PartitionManager
+    snapshots: SnapshotRepository | None
+    """None without a destination for snapshots."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminParts:
+    """The role admin."""
+
+    controller: Controller
+    cluster_ctrl: ClusterCtrl
+    sources: ClusterSources
+    query_service: QueryService
+
+
+@dataclass(frozen=True, slots=True)
+class RunningNode:
+    """The parts of a member of the cluster."""
+
+    membership: Membership
+    calls: PartitionCalls
+    log: LogParts
+    log_server: LogServerParts | None
+    worker: WorkerParts | None
+    admin: AdminParts | None
+    supervisor: IngressSupervisor | None
+    """None if the main process serves all clients."""

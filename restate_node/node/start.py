@@ -1,0 +1,154 @@
+"""Starts the parts of a node in order, and returns them as a `RunningNode`.
+
+    [metadata server] ─▶ provision? ─▶ join ─▶ sync ─▶ membership ─▶ [log server] ─▶ log
+                      ─▶ [worker] ─▶ [admin] ─▶ [ingress processes]
+
+The roles of the node decide which parts in brackets exist; `node.start_roles` starts those. A stop
+can cancel the start at any `await`. So a part that needs more than the end of its tasks adds itself
+to `leaving` or `closing` of the node as soon as it exists.
+"""
+
+from __future__ import annotations
+
+from typing import cast
+
+import structlog
+
+from restate_node.bifrost.auto_improvement import AutoImprovement
+from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.failover import Failover, alive_in
+from restate_node.bifrost.log import Bifrost
+from restate_node.bifrost.replicated.provider import ReplicatedProvider
+from restate_node.cluster.membership import Membership
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.node import start_roles
+from restate_node.node.bare_node import BareNode
+from restate_node.node.boot import BootContext, become_member, complete, default_configuration
+from restate_node.node.marker import MarkerOfMember
+from restate_node.node.node_rows import OwnRows
+from restate_node.node.running_node import (
+    LogParts,
+    RunningNode,
+)
+from restate_node.protocol.log.sequencer import SequencerOptions
+from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.watch import Watch
+from restate_node.types.backoff import Backoff
+from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.node_rows import ReadNodeRows
+from restate_node.types.nodes import NodesConfiguration
+
+
+async def boot(node: BareNode) -> RunningNode:
+    """Join the cluster and start the roles of the node. Raises BootError."""
+    node.tasks.spawn(TaskKind.BACKGROUND, "disk space", node.disk_watch.run())
+    if node.metadata_server is not None:
+        await node.metadata_server.start()
+    me = await _join(node)
+    membership = _start_membership(node, me)
+    calls = PartitionCalls(node.cache, membership, node.fabric)
+    calls.start(node.tasks)
+    opened = await start_roles.open_log_server(node)
+    await membership.compare_clocks()
+    log = _start_log(node, membership)
+    running = RunningNode(
+        membership,
+        calls,
+        log,
+        log_server=opened and start_roles.with_repairs(node, membership, log, opened),
+        worker=start_roles.start_worker(node, me, membership, log),
+        admin=start_roles.start_admin(node, me, membership, log),
+        supervisor=start_roles.start_supervisor(node, membership, calls),
+    )
+    own = OwnRows(me, node.options, log.bifrost, opened and opened.server)
+    node.fabric.router.on(ReadNodeRows, own.answer)
+    membership.ready()
+    return running
+
+
+async def _join(node: BareNode) -> GenerationalNodeId:
+    """Become a member, and read the metadata. If a crash interrupted provisioning, complete it."""
+    options, ports = node.options, node.ports
+    context = BootContext(
+        options,
+        node.cache,
+        node.client,
+        ports.clock,
+        ports.stream(),
+        node.forming,
+        node.metadata_server,
+    )
+    is_new = not node.belongs_to_cluster()
+    me = await become_member(context)
+    node.fabric.greet_again()
+    structlog.contextvars.bind_contextvars(node=str(me))
+    name = str(options.node_name)
+    marker = MarkerOfMember(ports.disk, options.cluster_name, name, node.cache.fingerprint)
+    await marker.write(node.cluster_format())
+    node.tasks.spawn(TaskKind.METADATA_SYNC, "data format", _follow_format(node, marker))
+    await node.sync.refresh()
+    if not is_new and not node.cache.partition_table.value.version:
+        await complete(context, default_configuration(options))
+    node.tasks.spawn(TaskKind.METADATA_SYNC, "metadata sync", node.sync.run())
+    return me
+
+
+async def _follow_format(node: BareNode, marker: MarkerOfMember) -> None:
+    """Raise the format in the marker when the cluster begins to write a new one, which happens
+    when its last member is upgraded.
+    """
+    while True:
+        revision = node.cache.nodes.revision
+        await marker.write(node.cluster_format())
+        await node.cache.nodes.changed(revision)
+
+
+def _start_membership(node: BareNode, me: GenerationalNodeId) -> Membership:
+    nodes = cast("Watch[NodesConfiguration | None]", node.cache.nodes)
+    membership = Membership(
+        me,
+        node.fabric,
+        nodes,
+        node.options.gossip,
+        node.ports.clock,
+        node.ports.stream(),
+        lambda: not node.disk_watch.has_room,
+    )
+    membership.start(node.tasks)
+    node.leaving.callback(membership.failing_over)
+    return membership
+
+
+def _start_log(node: BareNode, membership: Membership) -> LogParts:
+    options = node.options.bifrost
+    keeper = ChainKeeper(node.cache, node.client)
+    provider = ReplicatedProvider(
+        node.cache,
+        node.fabric,
+        node.ports.clock,
+        node.ports.stream(),
+        lambda peer: alive_in(membership, peer),
+        SequencerOptions(),
+        min(options.record_cache_memory_size_bytes, node.shares.record_cache),
+        node.ports.meters,
+    )
+    backoff = Backoff(
+        options.append_retry_min_interval_ms / 1000,
+        options.append_retry_max_interval_ms / 1000,
+    )
+    bifrost = Bifrost(
+        node.cache,
+        keeper,
+        provider,
+        membership.clock,
+        node.ports.stream(),
+        backoff,
+        membership.full_disks,
+    )
+    improvement = AutoImprovement(bifrost, node.cache, node.ports.stream(), membership.full_disks)
+    failover = Failover(membership, provider, node.fabric)
+    node.tasks.spawn(TaskKind.BIFROST, "chain keeper", keeper.run())
+    node.tasks.spawn(TaskKind.BIFROST, "log fail-over", failover.run())
+    if not options.disable_auto_improvement:
+        node.tasks.spawn(TaskKind.BIFROST, "log improvement", improvement.run())
+    return LogParts(bifrost, provider, improvement)

@@ -1,0 +1,282 @@
+"""Starts each role that a node has. `node.start` calls these functions, in its order.
+
+Roles do not import each other. They exchange messages through the fabric, even inside one process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import NamedTuple
+
+import structlog
+
+from restate_node.bifrost.failover import alive_in
+from restate_node.bifrost.server_repair import ServerRepair
+from restate_node.cluster.membership import Membership
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.fabric.router import Reply
+from restate_node.node.bare_node import BareNode
+from restate_node.node.generations import record_generation
+from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.ingress.supervisor import IngressSupervisor
+from restate_node.node.running_node import (
+    AdminParts,
+    LogParts,
+    LogServerParts,
+    WorkerParts,
+)
+from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
+from restate_node.roles.admin.controller.driver import Controller
+from restate_node.roles.admin.controller.snapshot_requests import SnapshotRequests
+from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.grpc.repair_service import RepairService
+from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.sql.engines import cluster_engine
+from restate_node.roles.admin.sql.query_service import QueryService
+from restate_node.roles.log_server.log_store import LogStore
+from restate_node.roles.log_server.repair import RepairedLogServer
+from restate_node.roles.log_server.service import LogServer
+from restate_node.roles.log_server.start import prepare
+from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
+from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.slots import Slots
+from restate_node.roles.worker.manager import PartitionManager
+from restate_node.roles.worker.snapshots.repository import (
+    RepositoryIdentity,
+    RepositoryPlace,
+    SnapshotRepository,
+)
+from restate_node.runtime.full_disk import when_there_is_space
+from restate_node.runtime.ports import Clock
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.processors import GetNodeState, NodeState
+from restate_node.types.nodes import Role
+from restate_node.types.snapshots import BucketDestination, parse_destination
+from restate_node.wire import journal_codec, service_control
+
+logger = structlog.get_logger(__name__)
+
+# ------------------------------------------------------------ log server
+
+
+class OpenLogServer(NamedTuple):
+    """A log server that serves. Its repair needs the log, which starts later."""
+
+    server: LogServer
+    store: LogStore
+
+
+async def open_log_server(node: BareNode) -> OpenLogServer | None:
+    """Start the log server, and record the generation of the node's stores.
+
+    A node whose log server cannot start records no generation: it may have been given the wrong
+    disk, and the right one must still be current when it returns.
+    """
+    clock, generations = node.ports.clock, node.generations
+    if not node.has_role(Role.LOG_SERVER):
+        await record_generation(generations, node.cache, node.client, clock)
+        return None
+    store = await when_there_is_space(lambda: LogStore.open(node.ports.disk))
+    repairable = node.options.log_server.repair_after_data_loss
+    mode = await prepare(store, node.cache, node.client, clock, generations, repairable=repairable)
+    await record_generation(generations, node.cache, node.client, clock)
+    server = LogServer(store, node.fabric, clock, node.tasks)
+    node.closing.push_async_callback(server.close)
+    server.start(mode)
+    return OpenLogServer(server, store)
+
+
+def with_repairs(
+    node: BareNode, membership: Membership, log: LogParts, opened: OpenLogServer
+) -> LogServerParts:
+    """Add the service that repairs this log server. A node repairs no other."""
+    server, store = opened
+    repaired = RepairedLogServer(server, store, node.cache, node.client, node.ports.clock)
+
+    def make(dry_run: bool) -> ServerRepair:
+        return ServerRepair(
+            node.cache,
+            log.bifrost,
+            node.fabric,
+            repaired,
+            partial(alive_in, membership),
+            node.ports.stream(),
+            dry_run=dry_run,
+        )
+
+    return LogServerParts(server, RepairService(node.cache, node.tasks, make))
+
+
+# ------------------------------------------------------------ worker
+
+
+def start_worker(
+    node: BareNode, me: GenerationalNodeId, membership: Membership, log: LogParts
+) -> WorkerParts | None:
+    """Start the partitions of a worker. Any other node reports that it has none."""
+    if not node.has_role(Role.WORKER):
+        node.fabric.router.on(GetNodeState, partial(_report_without_processors, node))
+        return None
+    snapshots = _snapshot_repository(node, membership.clock)
+    listeners = LeadershipListeners(
+        announce=membership.announce_leadership,
+        on_leader=lambda log_id, _: log.improvement.look_after(log_id),
+        on_follower=lambda log_id, _: log.improvement.leave(log_id),
+    )
+    context = WorkerContext(
+        me=me,
+        disk=node.ports.disk,
+        log=log.bifrost,
+        metadata=node.client,
+        tasks=node.tasks,
+        clock=membership.clock,
+        rng=node.ports.stream(),
+        options=node.options.worker,
+        listeners=listeners,
+        snapshots=snapshots,
+        neighbours=Neighbours(partial(_ask_node, node), partial(_count_workers, node)),
+        services=services_of(node),
+        cluster_format=node.cluster_format,
+        record_limit=node.record_limit,
+        disk_is_full=lambda: not node.disk_watch.has_room,
+        exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),
+    )
+    partitions = PartitionManager(context, node.fabric.router, node.cache.partition_table)
+    partitions.start()
+    return WorkerParts(partitions, snapshots)
+
+
+def services_of(node: BareNode) -> Services:
+    """What workers need to call services."""
+    assert node.ports.services is not None, "a worker can call services"
+    running_max = node.options.worker.invoker.concurrent_invocations_limit
+    if node.options.worker.disable_scheduler:
+        logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
+        running_max = 0
+    return Services(
+        node.ports.services,
+        node.cache.schema,
+        node.cache.partition_table,
+        node.handler_defaults,
+        node.options.worker.invoker,
+        journal_codec,
+        service_control,
+        node.memory,
+        node.cluster_format,
+        slots=Slots(running_max, node.shares.queued_runs_max, node.cache.schema),
+        meters=node.ports.meters,
+        tracer=node.ports.tracer,
+    )
+
+
+def _snapshot_repository(node: BareNode, clock: Clock) -> SnapshotRepository | None:
+    options, objects = node.options.worker.snapshots, node.ports.objects
+    if objects is None or options.destination is None:
+        return None
+    destination = parse_destination(options.destination)
+    prefix = destination.prefix if isinstance(destination, BucketDestination) else ""
+    identity = RepositoryIdentity(
+        node.options.cluster_name, node.cache.fingerprint, str(node.options.node_name)
+    )
+    return SnapshotRepository(
+        objects,
+        RepositoryPlace(prefix, options.num_retained),
+        identity,
+        clock=clock,
+        rng=node.ports.stream(),
+        tasks=node.tasks,
+    )
+
+
+async def _ask_node(node: BareNode, other: PlainNodeId) -> NodeState:
+    return await node.fabric.call(other, GetNodeState(), NodeState, timeout_s=1.0)
+
+
+def _count_workers(node: BareNode) -> int:
+    members = node.cache.nodes.value.members()
+    return sum(Role.WORKER in member.roles for member in members)
+
+
+def _report_without_processors(node: BareNode, _: Peer, __: GetNodeState, reply: Reply) -> None:
+    assert node.cache.me is not None
+    is_full = not node.disk_watch.has_room
+    reply(NodeState(node.cache.me, node.uptime_s, [], disk_is_full=is_full))
+
+
+# ------------------------------------------------------------ admin
+
+
+def start_admin(
+    node: BareNode, me: GenerationalNodeId, membership: Membership, log: LogParts
+) -> AdminParts | None:
+    """Start the controller, and build the services for operators."""
+    if not node.has_role(Role.ADMIN):
+        return None
+    interval_ms = node.options.admin.heartbeat_interval_ms
+    collector = ClusterStateCollector(
+        node.cache, membership, node.fabric, membership.clock, interval_ms
+    )
+    controller = Controller(
+        me,
+        node.cache,
+        membership,
+        collector,
+        node.client,
+        node.fabric,
+        membership.clock,
+        enabled=not node.options.admin.disable_cluster_controller,
+        nodes_expected=max(
+            len(set(node.options.metadata_client.addresses)), node.forming.nodes_known
+        ),
+    )
+    cluster_ctrl = ClusterCtrl(
+        node.cache,
+        collector,
+        controller,
+        log.bifrost,
+        node.client,
+        membership.clock,
+        SnapshotRequests(collector, node.fabric),
+    )
+    sources = ClusterSources(node.cache, membership, collector, node.client, node.fabric)
+    query_service = QueryService(cluster_engine(sources, node.queries))
+    if node.queries.processes is not None:
+        node.tasks.spawn(TaskKind.BACKGROUND, "query processes", node.queries.processes.run())
+    collector.start(node.tasks)
+    controller.start(node.tasks)
+    return AdminParts(controller, cluster_ctrl, sources, query_service)
+
+
+# ------------------------------------------------------------ ingress
+
+
+def start_supervisor(
+    node: BareNode, membership: Membership, calls: PartitionCalls
+) -> IngressSupervisor | None:
+    """Without a configured number, the processes start when the ingress first needs them."""
+    if node.ports.processes is None:
+        return None
+    parts = ingress_parts_of(node, calls, membership.clock)
+    supervisor = IngressSupervisor(node.ports.processes, parts, membership, node.fabric, node.tasks)
+    if node.options.processes is not None:
+        supervisor.start()
+    return supervisor
+
+
+def ingress_parts_of(node: BareNode, calls: PartitionCalls, clock: Clock) -> IngressParts:
+    """What an ingress in the main process needs."""
+    return IngressParts(
+        options=node.options,
+        handler_defaults=node.handler_defaults,
+        cache=node.cache,
+        calls=calls,
+        clock=clock,
+        rng=node.ports.stream(),
+        memory=node.memory,
+        no_room=node.disk_watch.no_room,
+        meters=node.ports.meters,
+        tracer=node.ports.tracer,
+    )
