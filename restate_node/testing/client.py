@@ -40,6 +40,7 @@ from restate_node.testing.errors import (
 from restate_node.testing.machines import Machine, Machines
 from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
+from restate_node.types.decoding import with_choices
 from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
     Failure,
@@ -460,7 +461,7 @@ def _checked(shape: type[Reply], **fields: object) -> Reply:
     try:
         return msgspec.convert(fields, shape)
     except msgspec.ValidationError as error:
-        raise NotPossible(str(error)) from None
+        raise NotPossible(with_choices(error, shape)) from None
 
 
 def _controls(node: Node) -> InvocationControl:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from datetime import timedelta
 from http import HTTPStatus
 from typing import Any, Protocol, TypeVar
@@ -13,7 +13,13 @@ from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.testing.errors import NotFound, NotPossible
-from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
+from restate_node.types.decoding import with_choices
+from restate_node.types.execution.schedule_documents import (
+    NewSchedule,
+    ScheduleRun,
+    ScheduleView,
+    revised,
+)
 
 Answer = TypeVar("Answer")
 
@@ -36,14 +42,15 @@ class ScheduleClient:
     ) -> ScheduleView:
         """`fields` are those of `POST /schedules`, also as timedelta and datetime."""
         given = {"name": name, "target": target} | ({} if body is None else {"body": body})
-        for field, value in fields.items():
-            given[field] = msgspec.to_builtins(value) if isinstance(value, timedelta) else value
-        try:
-            new = msgspec.convert(given, NewSchedule)
-        except msgspec.ValidationError as error:
-            raise NotPossible(f"invalid schedule: {error}") from None
+        new = _definition(given | fields)
         view, _ = await self._ask(lambda control: control.create(new))
         return view
+
+    async def update(self, name: str, **fields: object) -> ScheduleView:
+        """Change these fields, which are those of `create`. None resets a field."""
+        changes = {field: msgspec.UNSET if new is None else new for field, new in fields.items()}
+        new = _definition(revised(await self.get(name), changes))
+        return await self._ask(lambda control: control.update(new))
 
     async def list(self) -> list[ScheduleView]:
         """All schedules, ordered by name."""
@@ -80,3 +87,14 @@ class ScheduleClient:
         except ScheduleRefused as refused:
             error = NotFound if refused.status is HTTPStatus.NOT_FOUND else NotPossible
             raise error(str(refused)) from None
+
+
+def _definition(fields: Mapping[str, object]) -> NewSchedule:
+    plain = {
+        field: msgspec.to_builtins(value) if isinstance(value, timedelta) else value
+        for field, value in fields.items()
+    }
+    try:
+        return msgspec.convert(plain, NewSchedule)
+    except msgspec.ValidationError as error:
+        raise NotPossible(f"invalid schedule: {with_choices(error, NewSchedule)}") from None

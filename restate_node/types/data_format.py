@@ -39,6 +39,7 @@ class Feature(Enum):
     SCHEDULES = Format.SECOND, "schedules (`types.execution.schedules`)"
     INGESTION = Format.SECOND, "producers and their backlogs (`protocol.partition.backlog_table`)"
     TRACES = Format.SECOND, "the place of an invocation in a trace"
+    SCHEDULE_UPDATES = Format.THIRD, "changes of a schedule in place (`schedules.Update`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

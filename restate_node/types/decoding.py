@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import json
-from typing import Final
+import re
+from collections.abc import Iterator
+from typing import Any, Final
 
 import msgspec
+from msgspec import inspect
 
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """msgspec raises other exceptions for invalid UTF-8 and for deeply nested values than for other
 malformed data.
 """
+_WRONG_CHOICE: Final = re.compile(r"Invalid (?:enum )?value .* - at `\$.*\.(\w+)`", re.DOTALL)
 
 
 def is_json(content_type: str) -> bool:
@@ -27,6 +31,32 @@ def utf8_json(text: bytes) -> bytes:
     """
     encoding = json.detect_encoding(text)
     return text if encoding == "utf-8" else text.decode(encoding).encode()
+
+
+def with_choices(error: Exception, shape: Any) -> str:
+    """msgspec's message. If a field has none of its fixed values, the message lists them."""
+    found = _WRONG_CHOICE.fullmatch(str(error))
+    choices = list(_choices(inspect.type_info(shape), found[1])) if found else []
+    return f"{error}: write one of {', '.join(choices)}" if choices else str(error)
+
+
+def _choices(kind: inspect.Type, wanted: str, field: str = "") -> Iterator[str]:
+    """The fixed values of the fields with the wanted name, in a type that is not recursive."""
+    match kind:
+        case inspect.LiteralType(values=values) if field == wanted:
+            yield from map(str, values)
+        case inspect.StructType():
+            if kind.tag_field == wanted:
+                yield str(kind.tag)
+            for each in kind.fields:
+                yield from _choices(each.type, wanted, each.encode_name)
+        case inspect.UnionType(types=types):
+            for each in types:
+                yield from _choices(each, wanted, field)
+        case inspect.ListType(item_type=item):
+            yield from _choices(item, wanted, field)
+        case _:
+            pass
 
 
 def is_newer(error: Exception) -> bool:

@@ -19,11 +19,13 @@ import msgspec
 
 from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.decoding import is_newer
+from restate_node.types.execution.schedules import Update
 from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.wal import (
     PRODUCER_ID_BYTES,
     AttemptProgress,
     BackingOff,
+    ChangeSchedule,
     Command,
     Dedup,
     Envelope,
@@ -73,6 +75,8 @@ def _lowest_format(command: Command) -> Format:
         for entry in command.entries:
             if entry.is_scoped:
                 return Feature.SCOPES.since
+    elif type(command) is ChangeSchedule and type(command.change) is Update:
+        return Feature.SCHEDULE_UPDATES.since
     return command.since
 
 

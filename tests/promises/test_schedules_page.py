@@ -39,6 +39,7 @@ def test_the_commands(started: Started) -> None:
         perform(shell, paste)
     (listed,) = json.loads(shell.paste("restatectl schedules list --json"))["schedules"]
     assert (listed["name"], listed["body"]) == ("morning", "Ada")
+    assert (listed["cron"], listed["time_zone"]) == ("0 7 * * MON-FRI", "Europe/Berlin")
     (line,) = shell.paste("restatectl schedules pause often").splitlines()
     assert line.endswith("there is no schedule 'often'")
 
@@ -55,6 +56,12 @@ def test_the_routes(started: Started) -> None:
         ("POST", "", new | {"target": "Greeter/wave"}, 400, "register its deployment"),
         ("POST", "", new | {"timezone": "UTC"}, 422, "unknown field"),
         ("POST", "", new | {"end": "2100-01-01T00:00:00"}, 422, "timezone"),
+        ("POST", "", new | {"catch_up": "ALL"}, 422, "write one of all, last, none"),
+        ("PUT", "/a", new | {"body": "B", "status": "ended"}, 200, '"body":"B"'),
+        ("PUT", "/a", {"target": "Greeter/greet", "body": "A", "every": "99d"}, 200, '"cron":null'),
+        ("PUT", "/a", new | {"timezone": "UTC"}, 422, "unknown field"),
+        ("PUT", "/b", new, 400, "cannot be renamed"),
+        ("PUT", "/b", new | {"name": "b"}, 404, "no schedule"),
         ("POST", "/a/pause", None, 200, '"paused"'),
         ("POST", "/a/run-now", None, 202, "inv_1"),
         ("POST", "/a/run-now", None, 202, "inv_1"),

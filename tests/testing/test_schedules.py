@@ -151,6 +151,49 @@ async def test_operators(restate: Cluster) -> None:
         await schedules.get("job")
 
 
+@pytest.mark.parametrize(
+    ("fields", "hours"),
+    [({"limit_key": None, "scope": "eu"}, [0, 1, 2]), ({"every": 2 * HOUR}, [0, 2])],
+)
+async def test_update(restate: Cluster, fields: dict[str, Any], hours: list[int]) -> None:
+    """Goal: no run is lost or repeated. How: update while the first run waits for its jitter."""
+    jobs = await Jobs(restate).register()
+    await jobs.hourly(jitter="30m", end=jobs.start + 2 * HOUR)
+    await restate.time.advance(jobs.start - restate.time.now())
+    assert jobs.hours == []
+    await restate.schedules.update("job", **fields)
+    await restate.time.advance(4 * HOUR)
+    assert jobs.hours == hours
+
+
+async def test_an_update_changes_only_the_given_fields(restate: Cluster) -> None:
+    """Goal: a new rule replaces the old one, with its zone if need be. How: one after the other."""
+    await Jobs(restate).register()
+    await restate.schedules.create("a", "Jobs/work", 7, cron="@daily", time_zone="Asia/Tokyo")
+    for fields, expected in [
+        ({"cron": "@weekly"}, ("@weekly", None, "Asia/Tokyo")),
+        ({"cron": "TZ=Asia/Seoul @daily"}, ("@daily", None, "Asia/Seoul")),
+        ({"every": "1h"}, (None, "1h", "UTC")),
+        ({"cron": "@daily"}, ("@daily", None, "UTC")),
+    ]:
+        view = await restate.schedules.update("a", **fields)
+        assert (view.cron, view.every, view.time_zone, view.body) == (*expected, 7)
+    with pytest.raises(NotPossible, match="use every"):
+        await restate.schedules.update("a", cron="*/90 * * * *")
+
+
+async def test_an_update_loses_no_missed_moment(restate: Cluster) -> None:
+    """Goal: `all` keeps its promise. How: a full queue holds the schedule back."""
+    await Jobs(restate).register()
+    await restate.schedules.create("job", "Jobs/work", 9, every="1m", catch_up="all")
+    await restate.time.advance(2 * HOUR)
+    assert (await restate.schedules.update("job", body=8)).queued == 100
+    with pytest.raises(NotPossible, match="missed moments"):
+        await restate.schedules.update("job", every="1h")
+    await restate.schedules.pause("job")
+    assert (await restate.schedules.update("job", every="1h")).status == "paused"
+
+
 async def test_keys_of_runs(restate: Cluster) -> None:
     """Goal: users can find a run by its moment. How: a call in a scope, and a workflow."""
     jobs = await Jobs(restate).register()
@@ -193,6 +236,17 @@ async def test_during_an_upgrade(restate: Cluster, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(FormatNow, "__call__", staticmethod(lambda: 1))
     with pytest.raises(NotPossible, match="upgraded"):
         await jobs.hourly()
+
+
+async def test_no_update_during_an_upgrade(
+    restate: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: nodes of 0.2.0 meet no update. How: a cluster in format 2."""
+    jobs = await Jobs(restate).register()
+    monkeypatch.setattr(FormatNow, "__call__", staticmethod(lambda: 2))
+    await jobs.hourly()
+    with pytest.raises(NotPossible, match="upgraded"):
+        await restate.schedules.update("job", body=1)
 
 
 async def test_spellings_of_other_programs(restate: Cluster) -> None:
@@ -248,7 +302,7 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"start": "9999-12-31T23:59:59-12:00"}, "between the years"),
     ({"start": "2031-02-30T00:00:00Z"}, "start"),
     ({"jitter": "-1s"}, "invalid jitter"),
-    ({"overlap": "never"}, "overlap"),
+    ({"overlap": "never"}, "overlap`: write one of allow, cancel, queue, skip"),
     ({"overlap": "skip", "catch_up": "all"}, "skip each other"),
     ({"scope": "a b"}, "bad scope"),
     ({"limit_key": "team"}, "requires a scope"),

@@ -15,7 +15,12 @@ from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.render import Report
 from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.execution.schedule_documents import SchedulePage, ScheduleRun, ScheduleView
+from restate_node.types.execution.schedule_documents import (
+    SchedulePage,
+    ScheduleRun,
+    ScheduleView,
+    revised,
+)
 from restate_node.types.execution.schedules import TICKET_BITS, CatchUp, Overlap, unix_ms_of
 from restate_node.types.messages.grpc_methods import Request, UnaryMethod
 from restate_node.types.nodes import Role
@@ -39,6 +44,16 @@ def _moment(time: datetime) -> Moment:
 def _option(metavar: str, text: str) -> Any:
     return typer.Option(metavar=metavar, help=text)
 
+
+Cron = Annotated[str | None, _option("EXPRESSION", "Such as '30 2 * * MON-FRI'.")]
+Every = Annotated[str | None, _option("DURATION", "An interval instead, such as 15m.")]
+Body = Annotated[str | None, _option("JSON", "The argument of the handler.")]
+Start = Annotated[str | None, _option("TIME", "Such as 2030-01-31T06:00:00Z.")]
+End = Annotated[str | None, _option("TIME", "No moment lies after it.")]
+Scope = Annotated[str | None, _option("NAME", "The scope of the runs.")]
+LimitKey = Annotated[str | None, _option("KEY", "Their limit key in that scope.")]
+_CATCH_UP = "Which missed moments get a run."
+_JITTER = "Delay each run by up to this time."
 
 COLUMNS = Columns[ScheduleView](
     Column("NAME", "", "name"),
@@ -85,20 +100,20 @@ async def create(
     name: Name,
     target: Annotated[str, typer.Argument(metavar="SERVICE[/KEY]/HANDLER")],
     *,
-    cron: Annotated[str | None, _option("EXPRESSION", "Such as '30 2 * * MON-FRI'.")] = None,
-    every: Annotated[str | None, _option("DURATION", "An interval instead, such as 15m.")] = None,
+    cron: Cron = None,
+    every: Every = None,
     time_zone: Annotated[str | None, _option("ZONE", "Of --cron. [default: UTC]")] = None,
-    body: Annotated[str | None, _option("JSON", "The argument of the handler.")] = None,
+    body: Body = None,
     overlap: Annotated[
         Overlap | None,
         typer.Option(help="If the last run has not ended. [default: skip; queue to catch up all]"),
     ] = None,
-    catch_up: Annotated[CatchUp, typer.Option(help="Which missed moments get a run.")] = "last",
-    jitter: Annotated[str, _option("DURATION", "Delay each run by up to this time.")] = "0s",
-    start: Annotated[str | None, _option("TIME", "Such as 2030-01-31T06:00:00Z.")] = None,
-    end: Annotated[str | None, _option("TIME", "No moment lies after it.")] = None,
-    scope: Annotated[str | None, _option("NAME", "The scope of the runs.")] = None,
-    limit_key: Annotated[str | None, _option("KEY", "Their limit key in that scope.")] = None,
+    catch_up: Annotated[CatchUp, typer.Option(help=_CATCH_UP)] = "last",
+    jitter: Annotated[str, _option("DURATION", _JITTER)] = "0s",
+    start: Start = None,
+    end: End = None,
+    scope: Scope = None,
+    limit_key: LimitKey = None,
 ) -> Report:
     """Create a schedule. If an equal one exists, nothing changes.
 
@@ -116,6 +131,45 @@ async def create(
     given = {field: value for field, value in (timing | policies).items() if value is not None}
     request = Document(json=msgspec.json.encode({"name": name, **call, **given}))
     return _report(session, await _ask(session, SchedulesSvc.Create, request, ScheduleView))
+
+
+@command(app, "update")
+async def update(
+    session: Session,
+    name: Name,
+    target: Annotated[str | None, typer.Argument(metavar="[SERVICE[/KEY]/HANDLER]")] = None,
+    *,
+    cron: Cron = None,
+    every: Every = None,
+    time_zone: Annotated[str | None, _option("ZONE", "Of --cron.")] = None,
+    body: Body = None,
+    overlap: Annotated[Overlap | None, typer.Option(help="If the last run has not ended.")] = None,
+    catch_up: Annotated[CatchUp | None, typer.Option(help=_CATCH_UP)] = None,
+    jitter: Annotated[str | None, _option("DURATION", _JITTER)] = None,
+    start: Start = None,
+    end: End = None,
+    scope: Scope = None,
+    limit_key: LimitKey = None,
+) -> Report:
+    """Change the given fields of a schedule. No run is lost or repeated. '' resets a field.
+
+    Example:
+      restatectl schedules update nightly --cron '0 3 * * *' --end ''
+
+    JSON:
+      as `schedules create`
+    """
+    call = {"target": target, "scope": scope, "limit_key": limit_key}
+    timing = {"cron": cron, "every": every, "time_zone": time_zone, "start": start, "end": end}
+    policies = {"overlap": overlap, "catch_up": catch_up, "jitter": jitter}
+    given = (call | timing | policies).items()
+    changes = {field: value or msgspec.UNSET for field, value in given if value is not None}
+    changes |= {"body": msgspec.UNSET} if body == "" else _body(body)
+    page = await _ask(session, SchedulesSvc.List, Named(name=name), SchedulePage)
+    if not page.schedules or page.schedules[0].name != name:
+        raise CtlError(f"there is no schedule {name!r}")
+    request = Document(json=msgspec.json.encode(revised(page.schedules[0], changes)))
+    return _report(session, await _ask(session, SchedulesSvc.Update, request, ScheduleView))
 
 
 @command(app, "pause")
@@ -196,6 +250,6 @@ async def _ask(
             if failure.status in _REFUSALS:
                 raise CtlError(failure.reason) from None
         if failed.last_is("UNIMPLEMENTED"):
-            raise CtlError("the nodes of this cluster have no schedules: upgrade them") from None
+            raise CtlError("the nodes of this cluster lack this command: upgrade them") from None
         raise
     return msgspec.json.decode(answer.json, type=shape)

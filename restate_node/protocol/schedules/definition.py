@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.protocol.schedules.runs import invocation_of
+from restate_node.protocol.schedules.runs import id_of
 from restate_node.protocol.schedules.spellings import read_spelling
 from restate_node.protocol.schedules.timetable import (
     INTERVAL_MS_MIN,
@@ -22,15 +22,17 @@ from restate_node.protocol.schedules.timetable import (
     Zones,
 )
 from restate_node.types.durations import duration_text, parse_duration_ms
-from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.invocations import Retention, id_text
 from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
 from restate_node.types.execution.schedules import (
     Create,
+    FormerRun,
     Overlap,
     Run,
     Schedule,
     ScheduleRecord,
     Timing,
+    Update,
     unix_ms_of,
     utc_of,
 )
@@ -41,26 +43,44 @@ from restate_node.types.execution.targets import Target
 BODY_BYTES_MAX: Final = 32 * 1024
 TEXT_CHARACTERS_MAX: Final = 512
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+_NO_MOMENT: Final = "the schedule has no moment in the future: check its rule and end"
 
 Handlers: TypeAlias = Callable[[str, str, bytes], ResolvedHandler]
 """Finds a handler of a service that accepts this argument, or raises InvalidSchedule."""
 
 
+class CatchingUp(Exception):
+    """The update would lose missed moments. It is possible when they have had their runs."""
+
+
 def creation_of(new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int) -> Create:
     """The change that creates the schedule. Raises InvalidSchedule."""
-    _check_texts(new)
-    timing, argument = _timing(new), _argument(new)
-    first = Timetable(new.name, timing, zones).after(now_ms)
+    schedule, retention = _checked(new, handlers)
+    first = Timetable(new.name, schedule.timing, zones).after(now_ms)
     if first is None:
-        raise InvalidSchedule("the schedule has no moment in the future: check its rule and end")
-    service, *key, name = new.target.split("/")
-    handler = handlers(service, name, argument)
-    if bool(key) != handler.kind.is_keyed:
-        form = f"{service}/{name}" if key else f"{service}/KEY/{name}"
-        raise InvalidSchedule(f"invalid target {new.target!r}: write {form}")
-    target = Target(handler.kind, service, name, "/".join(key), new.scope)
-    schedule = Schedule(new.name, timing, target, argument, _overlap(new), _limit_key(new))
-    return Create(schedule, handler.retention(), first)
+        raise InvalidSchedule(_NO_MOMENT)
+    return Create(schedule, retention, first)
+
+
+def update_of(
+    stored: ScheduleRecord, new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int
+) -> Update:
+    """The change that gives a schedule this definition. Raises InvalidSchedule, CatchingUp."""
+    schedule, retention = _checked(new, handlers)
+    at_ms, old = max(now_ms, stored.reached_ms), stored.schedule.timing
+    first = Timetable(new.name, schedule.timing, zones).after(at_ms)
+    if schedule.timing.has_moments_of(old):
+        return Update(schedule, retention, at_ms, first)
+    if first is None:
+        raise InvalidSchedule(_NO_MOMENT)
+    if old.catch_up == "all" and stored.next is not None and not stored.is_paused:
+        second = Timetable(new.name, old, zones).after(stored.next.at_ms)
+        if second is not None and second.at_ms <= at_ms:  # an update runs only one that is owed
+            raise CatchingUp(
+                f"schedule {new.name!r} has missed moments to run before its times can change: "
+                "wait for them, or pause it to drop them"
+            )
+    return Update(schedule, retention, at_ms, first)
 
 
 def view_of(record: ScheduleRecord) -> ScheduleView:
@@ -92,9 +112,22 @@ def view_of(record: ScheduleRecord) -> ScheduleView:
     )
 
 
-def view_of_run(record: ScheduleRecord, run: Run) -> ScheduleRun:
+def view_of_run(record: ScheduleRecord, run: Run | FormerRun) -> ScheduleRun:
     """What users see of a run."""
-    return ScheduleRun(utc_of(run.at_ms), id_text(invocation_of(record, run).id))
+    return ScheduleRun(utc_of(run.at_ms), id_text(id_of(record, run)))
+
+
+def _checked(new: NewSchedule, handlers: Handlers) -> tuple[Schedule, Retention]:
+    _check_texts(new)
+    timing, argument = _timing(new), _argument(new)
+    service, *key, name = new.target.split("/")
+    handler = handlers(service, name, argument)
+    if bool(key) != handler.kind.is_keyed:
+        form = f"{service}/{name}" if key else f"{service}/KEY/{name}"
+        raise InvalidSchedule(f"invalid target {new.target!r}: write {form}")
+    target = Target(handler.kind, service, name, "/".join(key), new.scope)
+    schedule = Schedule(new.name, timing, target, argument, _overlap(new), _limit_key(new))
+    return schedule, handler.retention()
 
 
 def _check_texts(new: NewSchedule) -> None:

@@ -14,7 +14,14 @@ from zoneinfo import ZoneInfo
 
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.schedules.definition import Handlers, creation_of, view_of, view_of_run
+from restate_node.protocol.schedules.definition import (
+    CatchingUp,
+    Handlers,
+    creation_of,
+    update_of,
+    view_of,
+    view_of_run,
+)
 from restate_node.protocol.schedules.spellings import step_objection
 from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.runtime.ports import Clock
@@ -40,19 +47,25 @@ from restate_node.types.execution.schedules import (
     ScheduleRecord,
     ScheduleRecords,
     SubmitScheduleChange,
+    Update,
 )
 
 PAGE_ROWS_MAX: Final = 100
+UPDATE_TRIES_MAX: Final = 5
 
 _REFUSALS: Final = {
     ChangeStatus.NOT_FOUND: (HTTPStatus.NOT_FOUND, "there is no schedule {!r}"),
     ChangeStatus.DIFFERS: (
         HTTPStatus.CONFLICT,
-        "a different schedule has the name {!r}: delete it first, or choose another name",
+        "a different schedule has the name {!r}: update it, or delete it first",
     ),
     ChangeStatus.BUSY: (
         HTTPStatus.CONFLICT,
         "the last run of schedule {!r} has not ended: wait for it, or cancel it",
+    ),
+    ChangeStatus.OVERTAKEN: (
+        HTTPStatus.SERVICE_UNAVAILABLE,
+        "the runs of schedule {!r} have overtaken the change: send it again",
     ),
 }
 
@@ -90,6 +103,15 @@ class ScheduleControl:
         changed = await self._change(new.name, creation)
         return view_of(_record_of(changed)), changed.status is ChangeStatus.DONE
 
+    async def update(self, new: NewSchedule) -> ScheduleView:
+        """Replace the definition of a schedule. No run is lost or repeated."""
+        tries_left = UPDATE_TRIES_MAX
+        while True:
+            changed = await self._submit(new.name, await self._update_of(new))
+            tries_left -= 1
+            if changed.status is not ChangeStatus.OVERTAKEN or not tries_left:
+                return view_of(_record_of(_accepted(changed, new.name)))
+
     async def page(self, first: str = "") -> SchedulePage:
         """Schedules in the order of their names, from that name on."""
         found = await self._read(first, PAGE_ROWS_MAX)
@@ -126,6 +148,20 @@ class ScheduleControl:
         (run,) = (run for run in record.requested if run.ticket == changed.ticket)
         return view_of_run(record, run)
 
+    async def _update_of(self, new: NewSchedule) -> Update:
+        stored = await self._find(new.name)
+        try:
+            update = update_of(stored, new, self.handlers, ZoneInfo, self.clock.unix_ms())
+        except InvalidSchedule as error:
+            raise ScheduleRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+        except CatchingUp as error:
+            raise ScheduleRefused(HTTPStatus.CONFLICT, str(error)) from None
+        if not self.cluster_format.has(Feature.SCHEDULE_UPDATES):
+            text = "a schedule can be updated when all nodes of the cluster are upgraded"
+            raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, text)
+        await self._check_steps(update.schedule)
+        return update
+
     async def _check_steps(self, schedule: Schedule) -> None:
         """Earlier releases took any step. A schedule that has such an expression may keep it."""
         rule = schedule.timing.rule
@@ -155,10 +191,7 @@ class ScheduleControl:
     async def _change(
         self, name: str, change: Change, ticket: int | None = None
     ) -> ScheduleChanged:
-        changed = await self._submit(name, change, ticket)
-        if changed.status in _REFUSALS:
-            raise _refusal(changed.status, name)
-        return changed
+        return _accepted(await self._submit(name, change, ticket), name)
 
     async def _submit(
         self, name: str, change: Change, ticket: int | None = None
@@ -169,6 +202,12 @@ class ScheduleControl:
             lambda partition: SubmitScheduleChange(partition, drawn, name, change),
             ScheduleChanged,
         )
+
+
+def _accepted(changed: ScheduleChanged, name: str) -> ScheduleChanged:
+    if changed.status in _REFUSALS:
+        raise _refusal(changed.status, name)
+    return changed
 
 
 def _record_of(changed: ScheduleChanged) -> ScheduleRecord:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from restate_node.protocol.partition.commands import schedules
+from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.schedules.timetable import Step, Timetable
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.execution.schedules import Moment, Resume, ScheduleRecord
+from restate_node.types.execution.schedules import Moment, Resume, ScheduleRecord, Update
 
 
 @mutant(Timetable, "step")
@@ -24,3 +25,11 @@ def schedule_resumes_at_last_run(inner: Original, record: ScheduleRecord, change
         return inner(record, change)
     again = Moment(record.last.at_ms, record.last.at_ms)
     return inner(record.with_(next=again), Resume(change.timing, again))
+
+
+@mutant(schedules, "_update")
+def update_forgets_waiting_run(
+    inner: Original, machine: Machine, record: ScheduleRecord, change: Update
+) -> object:
+    """An update continues like a new schedule: a waiting run is lost (T1)."""
+    return inner(machine, record.with_(next=change.first), change)

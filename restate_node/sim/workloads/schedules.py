@@ -1,5 +1,6 @@
-"""Operators with schedules. Each node creates the same ones, and pauses and resumes those that may
-lose moments anyway. All schedules end with the faults, so that the run can settle.
+"""Operators with schedules. Each node creates the same ones, updates them to other definitions with
+the same moments, and pauses and resumes those that may lose moments anyway. All schedules end with
+the faults, so that the run can settle.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from restate_node.types.execution.schedules import CatchUp, Overlap, utc_of
 
 PROBABILITY: Final = 0.3
 """The probability that a run with invocations has schedules."""
+UPDATE_PROBABILITY: Final = 0.3
 PAUSE_SECONDS: Final = 0.7
 POLICIES: Final[tuple[tuple[Overlap, CatchUp], ...]] = (
     ("allow", "all"),
@@ -57,6 +59,9 @@ class ScheduleLoad:
                 owed = range(int(view.next_run_at.timestamp()), self._moments.stop)
             now = self._recorder.now()
             self._recorder.add(ScheduleConfirmed(now, new.name, self._moments, owed))
+        elif self._rng.random() < UPDATE_PROBABILITY:
+            assert new.overlap is not None, "each policy names one"
+            await control.update(self._choose(new.overlap, new.catch_up))
         elif new.catch_up != "all":
             await self._rng.choice((control.pause, control.resume, control.resume))(new.name)
 

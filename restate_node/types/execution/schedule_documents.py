@@ -4,14 +4,17 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from datetime import datetime
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 
 from restate_node.types.execution.schedules import CatchUp, Overlap
 
 Time: TypeAlias = Annotated[datetime, msgspec.Meta(tz=True)]
+_DECIDES_ZONE: Final = re.compile("TZ=|@every", re.IGNORECASE)
 
 
 class _Definition(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,3 +65,24 @@ class SchedulePage(msgspec.Struct, frozen=True):
 
     schedules: list[ScheduleView]
     next: str | None
+
+
+def definition_in(document: Mapping[str, object]) -> dict[str, object]:
+    """The JSON of a schedule without the fields that only answers have."""
+    progress = set(ScheduleView.__struct_fields__).difference(NewSchedule.__struct_fields__)
+    return {field: value for field, value in document.items() if field not in progress}
+
+
+def revised(view: ScheduleView, changes: Mapping[str, object]) -> dict[str, object]:
+    """The definition of a schedule as JSON, with some fields changed. UNSET removes a field.
+
+    A new rule replaces the old one, whether that is `cron` or `every`.
+    """
+    fields = definition_in(msgspec.to_builtins(view))
+    given = {field: value for field, value in changes.items() if value is not msgspec.UNSET}
+    replaced = set(changes)
+    if "cron" in given or "every" in given:
+        replaced |= {"cron", "every"}
+    if "every" in given or _DECIDES_ZONE.search(str(given.get("cron"))):
+        replaced.add("time_zone")
+    return {field: value for field, value in fields.items() if field not in replaced} | given

@@ -2,17 +2,20 @@
 
     Schedule ─ Timing ─▶ moments ─ catch-up, overlap ─▶ runs: ordinary invocations
 
-One partition keeps all schedules: the one that owns `SCHEDULES_KEY`. All types here belong to
-format 2. `types.execution.schedule_documents` has what users write and read.
+One partition keeps all schedules: the one that owns `SCHEDULES_KEY`. `Update` and `FormerRun`
+belong to format 3, and the rest to format 2. `types.execution.schedule_documents` has what users
+write and read.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from restate_node.types.execution.invocations import RawInvocationId, Retention
 from restate_node.types.execution.targets import Target
@@ -53,6 +56,10 @@ class Timing(_Stored, frozen=True):
     jitter_ms: int = 0
     catch_up: CatchUp = "last"
 
+    def has_moments_of(self, other: Timing) -> bool:
+        """Whether the two differ at most in how they run their moments."""
+        return other == replace(self, jitter_ms=other.jitter_ms, catch_up=other.catch_up)
+
 
 class Schedule(_Stored, frozen=True):
     """What a user has defined."""
@@ -79,30 +86,48 @@ class Run(_Stored, frozen=True):
     ticket: int | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class FormerRun:
+    """A run that started before an `Update` changed the target, so its id no longer follows from
+    the schedule. It is stored as a map, which tells it from a `Run`.
+    """
+
+    at_ms: int
+    ticket: int | None
+    invocation: RawInvocationId
+
+
 class ScheduleRecord(_Stored, frozen=True):
     """A schedule and its progress."""
 
     schedule: Schedule
     retention: Retention
     next: Moment | None
-    """Only moves forward. None after the last moment."""
+    """Later than all moments that had a run. None after the last moment."""
     timer_number: int = 0
-    """Changes when the timer is removed: the leader proposes each key of a timer only once."""
+    """Changes when the timer is removed, or its step is outdated: the leader proposes each key of a
+    timer only once.
+    """
     is_paused: bool = False
     problem: str | None = None
     """Why the leader has paused it."""
-    last: Run | None = None
+    last: Run | FormerRun | None = None
     running: RawInvocationId | None = None
     """The invocation of the last run, until it ends."""
     queue: tuple[Run, ...] = ()
-    requested: tuple[Run, ...] = ()
+    requested: tuple[Run | FormerRun, ...] = ()
     """The latest runs that operators asked for. A repeated request finds its run here."""
     started_count: int = 0
     skipped_count: int = 0
 
     def with_(self, **changes: Any) -> ScheduleRecord:
         """A copy with these fields changed."""
-        return msgspec.structs.replace(self, **changes)
+        return replace(self, **changes)
+
+    @property
+    def reached_ms(self) -> int:
+        """No run that has started or is queued has a later moment."""
+        return max((run.at_ms for run in (self.last, *self.queue) if run is not None), default=0)
 
 
 # ---------------------------------------------------------------- changes
@@ -135,7 +160,16 @@ class RunNow(_Stored, frozen=True, tag=4):
     """Add one run."""
 
 
-Change: TypeAlias = Create | Pause | Resume | Delete | RunNow
+class Update(_Stored, frozen=True, tag=5):
+    """Replace the definition. The old timing holds up to `at_ms`, and the new one from `first`."""
+
+    schedule: Schedule
+    retention: Retention
+    at_ms: int
+    first: Moment | None
+
+
+Change: TypeAlias = Create | Pause | Resume | Delete | RunNow | Update
 
 
 class ChangeStatus(IntEnum):
@@ -148,6 +182,8 @@ class ChangeStatus(IntEnum):
     """Another schedule has this name."""
     BUSY = 4
     """The previous run has not ended, and the new one cannot wait."""
+    OVERTAKEN = 5
+    """A run has started at or after the first moment of an update. Compute it again."""
 
 
 # ---------------------------------------------------------------- messages to the leader

@@ -315,6 +315,12 @@ class SchedulesSvc:
         schedules_pb2.Document,
         schedules_pb2.Document,
     )
+    Update: Final = UnaryMethod(
+        "restate_node.schedules.SchedulesSvc",
+        "Update",
+        schedules_pb2.Document,
+        schedules_pb2.Document,
+    )
     List: Final = UnaryMethod(
         "restate_node.schedules.SchedulesSvc",
         "List",

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
 from restate_node.protocol.partition.commands.schedules import QUEUED_MAX
 from restate_node.protocol.partition.schedule_table import read_schedule
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
+from restate_node.protocol.schedules.runs import id_of
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Retention
@@ -17,10 +20,12 @@ from restate_node.types.execution.schedules import (
     Moment,
     Pause,
     Resume,
+    Run,
     RunNow,
     Schedule,
     ScheduleRecord,
     Timing,
+    Update,
 )
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.wire.wal import decode_record, encode_record
@@ -30,6 +35,12 @@ TIMING = Timing("no replica reads this", "Nor/This")
 FIRST = Moment(1000, 1000)
 SCHEDULE = Schedule("a", TIMING, Target(TargetKind.SERVICE, "Jobs", "work"), overlap="queue")
 CREATE = Create(SCHEDULE, Retention(), FIRST)
+OTHER_BODY = replace(SCHEDULE, argument=b"1")
+OTHER_TIMES = replace(SCHEDULE, timing=Timing("other times"))
+
+
+def update(schedule: Schedule, at_ms: int, first_ms: int) -> Update:
+    return Update(schedule, Retention(), at_ms, Moment(first_ms, first_ms))
 
 
 class Replica(Ledger):
@@ -73,7 +84,10 @@ def test_repeated_records_add_no_run() -> None:
     assert (replica.schedule.started_count, replica.schedule.running) == (2, None)
 
 
-@pytest.mark.parametrize("changes", [(Pause(), Resume(TIMING, FIRST)), (Delete(), CREATE)])
+@pytest.mark.parametrize(
+    "changes",
+    [(Pause(), Resume(TIMING, FIRST)), (Delete(), CREATE), (update(OTHER_BODY, 1000, 2000),)],
+)
 def test_a_change_overtakes_a_step(changes: tuple[Change, ...]) -> None:
     """Goal: the leader decides again, and sees a new timer. How: the old step comes late."""
     replica = Replica().change(CREATE)
@@ -108,6 +122,67 @@ def test_the_run_of_a_deleted_schedule_does_not_count() -> None:
     assert old is not None
     replica.change(Delete(), CREATE, RunNow()).finish(old)
     assert replica.schedule.running is not None
+
+
+@pytest.mark.parametrize(
+    ("changes", "started", "next_ms"),
+    [
+        ([update(OTHER_BODY, 5500, 6000)], None, 1000),
+        ([update(OTHER_TIMES, 999, 1500)], None, 1500),
+        ([update(OTHER_TIMES, 1000, 1500)], 1000, 1500),
+        ([update(OTHER_TIMES, 1000, 1500), update(OTHER_TIMES, 1600, 2500)], 1000, 1500),
+        ([Pause(), update(OTHER_TIMES, 1000, 1500), Resume(OTHER_TIMES.timing, FIRST)], None, 1500),
+    ],
+)
+def test_an_update_keeps_the_run_that_is_owed(
+    changes: list[Change], started: int | None, next_ms: int
+) -> None:
+    """Goal: a moment before the update runs once, and a later one of the old timing does not. How:
+    the moment 1000 has had no run yet.
+    """
+    replica = Replica().change(CREATE, *changes)
+    assert replica.schedule.started_count == (started is not None)
+    assert replica.schedule.last == (started and Run(started))
+    assert replica.step().run_ms == next_ms
+
+
+def test_a_late_update_repeats_nothing() -> None:
+    """Goal: both timings may name a moment. How: it runs while the update is on its way."""
+    replica = Replica().change(CREATE)
+    replica.write(0, replica.step())
+    assert replica.change(update(OTHER_TIMES, 900, 1000)).schedule.schedule == SCHEDULE
+    assert replica.change(update(OTHER_BODY, 900, 1000)).step().run_ms == 2000
+
+
+@pytest.mark.parametrize(
+    ("overlap", "started", "queued"), [("allow", 3, 0), ("skip", 1, 2), ("cancel", 1, 1)]
+)
+def test_queued_runs_under_a_new_overlap(overlap: str, started: int, queued: int) -> None:
+    """Goal: the queue empties under each policy. How: one run and two in the queue."""
+    replica = Replica().change(CREATE, RunNow(), RunNow(), RunNow())
+    record = replica.change(update(replace(SCHEDULE, overlap=overlap), 0, 1000)).schedule
+    assert (record.started_count, len(record.queue)) == (started, queued)
+
+
+def test_runs_keep_their_ids_under_a_new_target() -> None:
+    """Goal: operators find each run. How: one has started before the update, and one after it."""
+    replica = Replica().change(CREATE, RunNow(), RunNow())
+    old = replica.schedule.running
+    moved = replace(SCHEDULE, target=Target(TargetKind.SERVICE, "Jobs", "rest"))
+    record = replica.change(update(moved, 0, 1000)).schedule
+    assert record.last is not None
+    assert id_of(record, record.last) == old
+    replica.end_run()
+    record = replica.schedule
+    assert [id_of(record, run) for run in record.requested] == [old, record.running]
+
+
+def test_only_updates_need_format_3() -> None:
+    """Goal: release 0.2.0 stops at an update, and reads the rows of other schedules. How: bytes."""
+    envelope = Replica().change(update(OTHER_BODY, 0, 1000)).log[-1]
+    record = encode_record(envelope, Format.THIRD)
+    assert (record[0], decode_record(record)) == (Format.THIRD, envelope)
+    assert msgspec.msgpack.encode(Run(1)) == msgspec.msgpack.encode([1, None])
 
 
 def test_a_deleted_schedule_leaves_no_rows() -> None:

@@ -12,6 +12,7 @@ Nothing here computes a moment: the records contain them (`protocol.schedules.ti
 
 from __future__ import annotations
 
+from functools import partial, reduce
 from typing import Final, TypeAlias, assert_never
 
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from restate_node.protocol.partition.schedule_table import (
     write_schedule,
 )
 from restate_node.protocol.partition.timer_table import Timer, TimerKind, read_timer, without_timer
-from restate_node.protocol.schedules.runs import invocation_of, seed_of
+from restate_node.protocol.schedules.runs import id_of, invocation_of, seed_of
 from restate_node.types import wal
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
@@ -32,12 +33,14 @@ from restate_node.types.execution.schedules import (
     ChangeStatus,
     Create,
     Delete,
+    FormerRun,
     Pause,
     Resume,
     Run,
     RunNow,
     ScheduleChanged,
     ScheduleRecord,
+    Update,
 )
 
 QUEUED_MAX: Final = 100
@@ -110,6 +113,10 @@ def _change(
             return ChangeStatus.DONE, None
         case RunNow():
             return _run_now(machine, record, Run(machine.now_ms, command.ticket))
+        case Update() if change.schedule == record.schedule:
+            return ChangeStatus.ALREADY, record
+        case Update():
+            return _update(machine, record, change)
         case _:
             assert_never(change)
 
@@ -138,6 +145,35 @@ def _run_now(machine: Machine, record: ScheduleRecord, run: Run) -> _Changed:
         return ChangeStatus.BUSY, record
     requested = (*record.requested, run)[-REQUESTED_MAX:]
     return ChangeStatus.DONE, _offer(machine, record.with_(requested=requested), run)
+
+
+def _update(machine: Machine, before: ScheduleRecord, change: Update) -> _Changed:
+    """The new timer number voids a step that the leader has computed for the old definition."""
+    schedule, pending, first = change.schedule, before.next, change.first
+    keeps_moments = schedule.timing.has_moments_of(before.schedule.timing)
+    if not keeps_moments and first is not None and first.at_ms <= before.reached_ms:
+        return ChangeStatus.OVERTAKEN, before
+    record = before if schedule.target == before.schedule.target else _with_known_ids(before)
+    record = _with_new_timer(record).with_(schedule=schedule, retention=change.retention)
+    if schedule.overlap != before.schedule.overlap and schedule.overlap in ("allow", "cancel"):
+        record = reduce(partial(_offer, machine), before.queue, record.with_(queue=()))
+    if keeps_moments:
+        has_new_jitter = pending is not None and first is not None and first.at_ms == pending.at_ms
+        return ChangeStatus.DONE, record.with_(next=first if has_new_jitter else pending)
+    if pending is not None and pending.at_ms <= change.at_ms and not record.is_paused:
+        # It waits for its jitter, or for the leader. The one timer is now needed for `first`.
+        record = _offer(machine, record, Run(pending.at_ms))
+    return ChangeStatus.DONE, record.with_(next=first)
+
+
+def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
+    """Note the invocations of the runs that have started."""
+
+    def known(run: Run | FormerRun) -> Run | FormerRun:
+        return run if run in record.queue else FormerRun(run.at_ms, run.ticket, id_of(record, run))
+
+    last = None if record.last is None else known(record.last)
+    return record.with_(last=last, requested=tuple(map(known, record.requested)))
 
 
 # ---------------------------------------------------------------- runs
@@ -187,8 +223,12 @@ def _store(
     if new is not None and old != new:
         machine.set_timer(new)
     if record is not None and old is not None and new is None:
-        record = record.with_(timer_number=(record.timer_number + 1) % _TIMER_NUMBERS)
+        record = _with_new_timer(record)
     machine.put(*write_schedule(name, record))
+
+
+def _with_new_timer(record: ScheduleRecord) -> ScheduleRecord:
+    return record.with_(timer_number=(record.timer_number + 1) % _TIMER_NUMBERS)
 
 
 def _timer_of(record: ScheduleRecord | None) -> Timer | None:

@@ -12,7 +12,7 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.decoding import UNDECODABLE, with_choices
 from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleView
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.schedules_pb2 import Document, Named
@@ -32,7 +32,10 @@ class ScheduleService:
         self._control = control
 
     async def create(self, request: Document) -> Document:
-        return await _document(self._create(request.json))
+        return await _document(self._create(_definition(request)))
+
+    async def update(self, request: Document) -> Document:
+        return await _document(self._control.update(_definition(request)))
 
     async def list(self, request: Named) -> Document:
         return await _document(self._control.page(request.name))
@@ -49,13 +52,17 @@ class ScheduleService:
     async def run_now(self, request: Named) -> Document:
         return await _document(self._control.run_now(request.name, request.ticket))
 
-    async def _create(self, json: bytes) -> ScheduleView:
-        try:
-            new = msgspec.json.decode(json, type=NewSchedule)
-        except UNDECODABLE as error:
-            raise GrpcError(StatusCode.INVALID_ARGUMENT, f"invalid schedule: {error}") from None
+    async def _create(self, new: NewSchedule) -> ScheduleView:
         view, _ = await self._control.create(new)
         return view
+
+
+def _definition(request: Document) -> NewSchedule:
+    try:
+        return msgspec.json.decode(request.json, type=NewSchedule)
+    except UNDECODABLE as error:
+        text = f"invalid schedule: {with_choices(error, NewSchedule)}"
+        raise GrpcError(StatusCode.INVALID_ARGUMENT, text) from None
 
 
 async def _document(asked: Awaitable[object]) -> Document:

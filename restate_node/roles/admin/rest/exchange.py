@@ -16,7 +16,7 @@ import msgspec
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from restate_node.types.decoding import is_json, utf8_json
+from restate_node.types.decoding import is_json, utf8_json, with_choices
 from restate_node.types.durations import parse_duration_ms
 
 BODY_BYTES_MAX: Final = 10 * 1024 * 1024
@@ -78,11 +78,22 @@ async def read(request: Request, shape: type[Body], *, mismatch: int = 422) -> B
     try:
         return msgspec.json.decode(utf8_json(await _body(request)), type=shape)
     except msgspec.ValidationError as error:
-        raise RequestRefused(
-            mismatch, f"the request body is not what is expected here: {error}"
-        ) from None
+        raise _unexpected(mismatch, error, shape) from None
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
         raise RequestRefused(400, f"the request body cannot be read: {error}") from None
+
+
+def converted(content: object, shape: type[Body]) -> Body:
+    """For a body that was read as plain JSON first. Raises RequestRefused."""
+    try:
+        return msgspec.convert(content, shape)
+    except msgspec.ValidationError as error:
+        raise _unexpected(422, error, shape) from None
+
+
+def _unexpected(status: int, error: Exception, shape: object) -> RequestRefused:
+    reason = with_choices(error, shape)
+    return RequestRefused(status, f"the request body is not what is expected here: {reason}")
 
 
 def flag(request: Request, name: str) -> bool:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import xxhash
 from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.types.execution.schedule_documents import (
@@ -18,6 +18,7 @@ from restate_node.types.execution.schedule_documents import (
     SchedulePage,
     ScheduleRun,
     ScheduleView,
+    definition_in,
 )
 
 _FROM = Parameter("from", str, "`next` of the page before")
@@ -47,6 +48,16 @@ class ScheduleRoutes:
     async def get_schedule(self, request: Request) -> Response:
         """Get a schedule."""
         return json_response(200, await _answer(self._control.get(_name(request))))
+
+    @serves("PUT /schedules/{schedule}", {200: ScheduleView}, body=NewSchedule)
+    async def update_schedule(self, request: Request) -> Response:
+        """Replace the definition of a schedule."""
+        fields = definition_in(await read(request, dict[str, Any]))
+        if fields.setdefault("name", _name(request)) != _name(request):
+            raise RequestRefused(400, "a schedule cannot be renamed: create another one")
+        return json_response(
+            200, await _answer(self._control.update(converted(fields, NewSchedule)))
+        )
 
     @serves("DELETE /schedules/{schedule}", {204: None})
     async def delete_schedule(self, request: Request) -> Response:

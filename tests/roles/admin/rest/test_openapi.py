@@ -107,6 +107,7 @@ async def visit_limits(tour: Tour, restate: Cluster) -> None:
 async def visit_schedules(tour: Tour) -> None:
     daily = {"name": "daily", "target": "Greeter/greet", "body": "Ada", "every": "1d"}
     await tour("POST /schedules", daily)
+    await tour("PUT /schedules/daily", daily | {"body": "Grace"})
     for action in ("run-now", "pause", "resume"):
         await tour(f"POST /schedules/daily/{action}")
     for request in ("GET /schedules", "GET /schedules/daily", "DELETE /schedules/daily"):
