@@ -40,6 +40,7 @@ class Feature(Enum):
     INGESTION = Format.SECOND, "producers and their backlogs (`protocol.partition.backlog_table`)"
     TRACES = Format.SECOND, "the place of an invocation in a trace"
     SCHEDULE_UPDATES = Format.THIRD, "changes of a schedule in place (`schedules.Update`)"
+    DAILY_RATES = Format.THIRD, "rates per day (`types.execution.rules.Period`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

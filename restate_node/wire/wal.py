@@ -25,6 +25,7 @@ from restate_node.types.wal import (
     PRODUCER_ID_BYTES,
     AttemptProgress,
     BackingOff,
+    ChangeRules,
     ChangeSchedule,
     Command,
     Dedup,
@@ -77,6 +78,9 @@ def _lowest_format(command: Command) -> Format:
                 return Feature.SCOPES.since
     elif type(command) is ChangeSchedule and type(command.change) is Update:
         return Feature.SCHEDULE_UPDATES.since
+    elif type(command) is ChangeRules:
+        rates = [limits.rate for _, limits in command.changes if limits and limits.rate]
+        return max((rate.feature.since for rate in rates), default=command.since)
     return command.since
 
 

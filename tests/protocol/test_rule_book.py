@@ -21,7 +21,11 @@ from restate_node.protocol.rule_book import (
     patterns_for,
     put_rules,
 )
+from restate_node.types.data_format import Format
 from restate_node.types.execution.rules import RULES_MAX, Limits, Rate, RuleBook
+from restate_node.types.wal import ChangeRules
+from restate_node.wire.wal import encode_record
+from tests.protocol.partition.ledger import Ledger
 
 HOURLY = Rate(1, "hour")
 
@@ -91,7 +95,9 @@ def test_a_change_in_steps_shows_no_third_limit() -> None:
 
 
 @pytest.mark.parametrize(
-    "rate", [HOURLY, Rate(100, "minute"), Rate(7, "second", 5), Rate(2000, "second")], ids=str
+    "rate",
+    [HOURLY, Rate(2000, "day"), Rate(100, "minute"), Rate(7, "second", 5), Rate(2000, "second")],
+    ids=str,
 )
 def test_a_rate_is_reached_and_never_exceeded(rate: Rate) -> None:
     """Goal: both hold although timers are late. Method: take each token up to 15 ms late."""
@@ -104,3 +110,11 @@ def test_a_rate_is_reached_and_never_exceeded(rate: Rate) -> None:
     period_ms, following = PERIOD_MS[rate.per], starts[rate.count + rate.burst - 1 :]
     assert all(last - first >= period_ms for first, last in zip(starts, following, strict=False))
     assert len(starts) / (now_ms - 1000) > 0.97 * rate.count / period_ms
+
+
+@pytest.mark.parametrize(("rate", "needed"), [(HOURLY, 2), (None, 2), (Rate(1, "day"), 3)])
+def test_only_daily_rates_need_format_3(rate: Rate | None, needed: int) -> None:
+    """Goal: release 0.2.0 stops at a period that it does not know. How: a record's first byte."""
+    ledger = Ledger()
+    ledger.write(0, ChangeRules((("gone", None), ("s", Limits(1, rate)))))
+    assert encode_record(ledger.log[-1], Format.THIRD)[0] == needed

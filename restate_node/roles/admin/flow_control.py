@@ -24,7 +24,14 @@ from restate_node.protocol.rule_book import DeleteRule, PutRule, delete_rules, p
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
-from restate_node.types.execution.rules import PauseQueue, Rule, RuleBook, RulesSynced, SyncRules
+from restate_node.types.execution.rules import (
+    PauseQueue,
+    Rate,
+    Rule,
+    RuleBook,
+    RulesSynced,
+    SyncRules,
+)
 from restate_node.types.messages.processors import Proposed
 from restate_node.types.partitions import Partition
 
@@ -36,7 +43,7 @@ Result = TypeVar("Result")
 
 
 class NotUpgraded(Exception):
-    """A node of the cluster does not know flow control. Nothing was changed."""
+    """A node of the cluster does not know the feature. Nothing was changed."""
 
 
 class FlowControl:
@@ -53,6 +60,12 @@ class FlowControl:
 
     async def put(self, puts: Sequence[PutRule]) -> list[Rule]:
         """Create or replace rules. Raises RuleConflict, RuleBookFull."""
+        for rate in (put.limits.rate for put in puts):
+            if isinstance(rate, Rate) and not self._cluster_format.has(rate.feature):
+                raise NotUpgraded(
+                    f"rates per {rate.per} are not available until all nodes of the cluster are "
+                    "upgraded"
+                )
         return await self._change(lambda book: put_rules(book, puts, self._clock.unix_ms()))
 
     async def delete(self, deletes: Sequence[DeleteRule]) -> list[str]:

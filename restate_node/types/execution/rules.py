@@ -15,6 +15,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, id_text, parse_id_text
 from restate_node.types.ids import PartitionId
 
@@ -25,7 +26,7 @@ _QUEUE_PREFIX: Final = "vq_"
 _INVOCATION_PREFIX: Final = "inv_"
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=(1 << 32) - 1)]
-Period: TypeAlias = Literal["second", "minute", "hour"]
+Period: TypeAlias = Literal["second", "minute", "hour", "day"]
 
 
 class Rate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -34,6 +35,11 @@ class Rate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     count: Count
     per: Period
     burst: Count = 1
+
+    @property
+    def feature(self) -> Feature:
+        """What all nodes must know before this rate is stored."""
+        return Feature.DAILY_RATES if self.per == "day" else Feature.FLOW_CONTROL
 
 
 class Limits(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -16,7 +16,7 @@ import msgspec
 from restate_node.types.execution.rules import Rate
 
 SLACK_MS: Final = 20
-PERIOD_MS: Final = {"second": 1000, "minute": 60_000, "hour": 3_600_000}
+PERIOD_MS: Final = {"second": 1000, "minute": 60_000, "hour": 3_600_000, "day": 86_400_000}
 
 _NS_PER_MS: Final = 1_000_000
 _TIME_NS_MAX: Final = (1 << 64) - 1

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Generator
 from contextlib import contextmanager
+from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -11,8 +13,9 @@ from starlette.responses import Response
 from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
+from restate_node.protocol.rule_slips import slip_in
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.types.execution.rules import Rule, parse_queue_id
 from restate_node.wire.storage_codec import CodecError
@@ -27,7 +30,12 @@ class LimitHandlers:
     @serves("PUT /limits/rules", {200: list[Rule]}, body=list[PutRule])
     async def upsert_rules(self, request: Request) -> Response:
         """Create or replace rules, all or none."""
-        puts = await read(request, list[PutRule])
+        rules = await read(request, list[dict[str, Any]])
+        for at, rule in enumerate(rules):
+            if slip := slip_in(rule):
+                raise RequestRefused(400, f"rule {at + 1} of the request: {slip}")
+            await asyncio.sleep(0)  # a request may have thousands
+        puts = converted(rules, list[PutRule])
         with self._control() as flow:
             return json_response(200, await flow.put(puts))
 

@@ -97,6 +97,13 @@ async def visit_invocations(tour: Tour, restate: Cluster) -> None:
 async def visit_limits(tour: Tour, restate: Cluster) -> None:
     rule = {"pattern": "s/*", "limits": {"concurrency": 3}, "precondition": {"type": "none"}}
     await tour("PUT /limits/rules", [rule, {"pattern": "*", "limits": {}, "description": "all"}])
+    for wrong, text in [
+        ({"concurrency": 2}, "rule 1 of the request: the field 'concurrency' sets no limit"),
+        ({"limits": {"rate": {"count": 1, "per": "week"}}}, "one of day, hour, minute, second"),
+        ({"precondition": {"type": "new"}}, "one of none, does_not_exist, matches"),
+    ]:
+        refusal = await tour("PUT /limits/rules", [{"pattern": "s", **wrong}], fails=True)
+        assert text in refusal["message"]
     await tour("POST /limits/rules/bulk-delete", [{"pattern": "s/*"}])
     sent = await restate.send("Greeter/greet", "Ada", scope="s", delay=3600)
     queue = (await sent.status()).columns["vqueue_id"]
