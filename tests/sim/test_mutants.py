@@ -176,6 +176,7 @@ TELLING = {
     "tokens-pile-up": ("F2", 22),
     "last-come-first-served": ("F3", 4),
     "schedule-continues-from-now": ("T1", 14),
+    "update-forgets-waiting-run": ("T1", 14),
 }
 """The checker that reports it, and a seed at which to begin: not every run has an occasion."""
 

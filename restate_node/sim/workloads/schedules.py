@@ -59,10 +59,11 @@ class ScheduleLoad:
                 owed = range(int(view.next_run_at.timestamp()), self._moments.stop)
             now = self._recorder.now()
             self._recorder.add(ScheduleConfirmed(now, new.name, self._moments, owed))
-        elif self._rng.random() < UPDATE_PROBABILITY:
+            return
+        if self._rng.random() < UPDATE_PROBABILITY:
             assert new.overlap is not None, "each policy names one"
             await control.update(self._choose(new.overlap, new.catch_up))
-        elif new.catch_up != "all":
+        if new.catch_up != "all":
             await self._rng.choice((control.pause, control.resume, control.resume))(new.name)
 
     def _choose(self, overlap: Overlap, catch_up: CatchUp) -> NewSchedule:

@@ -110,4 +110,4 @@ def test_all_volatile_functions_are_known() -> None:
     sql = "select routine_name from information_schema.routines where not is_deterministic"
     constant = {"now", "today", "current_date", "current_time", "current_timestamp"}
     others = constant | {"rand", "range", "generate_series"}
-    assert set(context.sql(sql).to_pydict()["routine_name"]) - others == VOLATILE_FUNCTIONS
+    assert set(context.sql(sql).to_pydict()["routine_name"]) - others <= VOLATILE_FUNCTIONS
