@@ -137,7 +137,12 @@ def start_worker(
         options=node.options.worker,
         listeners=listeners,
         snapshots=snapshots,
-        neighbours=Neighbours(partial(_ask_node, node), partial(_count_workers, node)),
+        neighbours=Neighbours(
+            partial(_ask_node, node),
+            partial(_count_workers, node),
+            lambda: node.cache.logs.value.configuration.replication,
+        ),
+        fabric=node.fabric,
         services=services_of(node),
         cluster_format=node.cluster_format,
         record_limit=node.record_limit,

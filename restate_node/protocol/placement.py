@@ -12,7 +12,7 @@ partition for a moment.
 module decides the order in which a partition moves:
 
     nothing placed    -> SetInitialReplicas
-    next is ready     -> CompleteReconfiguration   a living member of next has caught up, or next is
+    next is ready     -> CompleteReconfiguration   all members of next have caught up, or next is
                                                    empty, or every current member is disabled
     other set wanted  -> Reconfigure               unless an operator froze the placement
 
@@ -31,7 +31,7 @@ from typing import TypeAlias
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.protocol.leaders import AppointLeader, appointments
 from restate_node.protocol.replica_sets import WantedReplicas, latest_set, wanted_replica_sets
-from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text, plain_text
+from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text
 from restate_node.types.nodes import WorkerState
 from restate_node.types.partitions import EpochMetadata
 
@@ -102,9 +102,9 @@ def _why_complete(view: ClusterView, partition: PartitionId, epoch: EpochMetadat
     if not epoch.next.replica_set:
         return "the next replica set is empty"
     living = view.living()
-    for node in epoch.next.replica_set:
-        if node in living and view.has_caught_up(node, partition):
-            return f"{plain_text(node)} has caught up"
+    wanted = epoch.next.replica_set
+    if all(node in living and view.has_caught_up(node, partition) for node in wanted):
+        return f"all of {nodes_text(wanted)} have caught up"
     present = () if epoch.current is None else epoch.current.replica_set
     if all(_is_disabled(view, node) for node in present):
         return "every current replica is disabled"

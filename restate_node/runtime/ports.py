@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias
+from typing import Protocol, TypeAlias, TypeVar
 
 from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.messages.fabric import Swimlane
@@ -274,6 +274,8 @@ Pieces: TypeAlias = Generator[Piece]
 Closed when done.
 """
 
+Result = TypeVar("Result")
+
 Write: TypeAlias = Callable[[Piece], None]
 """Takes the next piece of a content. It blocks, so it is called on threads, by one at a time."""
 
@@ -331,6 +333,10 @@ class Disk(Protocol):
 
     def read_pieces(self, path: str) -> Pieces:
         """A file of any size. Raises StoreError at the first piece or later."""
+        ...
+
+    async def in_thread(self, work: Callable[[], Result]) -> Result:
+        """Run work that blocks, such as reading `Pieces`. If cancelled, it first completes."""
         ...
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:

@@ -354,8 +354,12 @@ class SimulatedRun:
                 )
 
     def _tell_rule(self) -> None:
-        """Record the rule for trims. By default, records must be in a snapshot and on a disk."""
-        mode = self.scenario.durability or DurabilityMode.BALANCED
+        """Record the rule for trims. By default, records must be in a snapshot and on a disk, or
+        without a repository on the disks of all replicas.
+        """
+        has_repository = self.scenario.snapshots is not None
+        default = DurabilityMode.BALANCED if has_repository else DurabilityMode.REPLICA_SET_ONLY
+        mode = self.scenario.durability or default
         rule = DurabilityRule(self.recorder.now(), mode.value, self.world.options.replication)
         self.recorder.add(rule)
 

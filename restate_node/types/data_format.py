@@ -41,6 +41,7 @@ class Feature(Enum):
     TRACES = Format.SECOND, "the place of an invocation in a trace"
     SCHEDULE_UPDATES = Format.THIRD, "changes of a schedule in place (`schedules.Update`)"
     DAILY_RATES = Format.THIRD, "rates per day (`types.execution.rules.Period`)"
+    CHECKPOINTS = Format.THIRD, "replicas get stores from peers (`messages.checkpoints`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

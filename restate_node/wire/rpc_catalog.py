@@ -18,6 +18,7 @@ import msgspec
 from restate_node.types import metadata
 from restate_node.types.execution import rules, schedules
 from restate_node.types.messages import (
+    checkpoints,
     forming,
     gossip,
     ingestion,
@@ -110,6 +111,9 @@ METHODS: tuple[Method, ...] = (
     _row(71, processors.ControlProcessors, processors.ControlAccepted, Swimlane.GENERAL),
     _row(72, processors.PatchState, processors.Proposed, Swimlane.INGRESS),
     _row(73, processors.CreateSnapshot, processors.SnapshotCreated, Swimlane.GENERAL),
+    _row(74, checkpoints.OpenCheckpoint, checkpoints.CheckpointOpened, Swimlane.TRANSFER),
+    _row(75, checkpoints.ReadCheckpoint, checkpoints.CheckpointPiece, Swimlane.TRANSFER),
+    _row(76, checkpoints.CloseCheckpoint, None, Swimlane.TRANSFER),
     _row(90, invocations.SubmitInvocation, invocations.Submitted, Swimlane.INGRESS),
     _row(91, invocations.AttachInvocation, invocations.Attached, Swimlane.INGRESS),
     _row(92, invocations.NotifyInvocation, processors.Proposed, Swimlane.INGRESS),

@@ -455,7 +455,9 @@ def moving(next_set: tuple[int, ...], statuses: dict[int, ProcessorReport]) -> C
     ("view", "reason"),
     [
         (moving((2, 3), {1: LEADER, 3: BEHIND}), None),
-        (moving((2, 3), {1: LEADER, 3: FOLLOWER}), "N3 has caught up"),
+        (moving((2, 3), {1: LEADER, 2: FOLLOWER, 3: FOLLOWER}), "[N2, N3] have caught up"),
+        # The member that stays does not make up for a new one that cannot start.
+        (moving((2, 3), {1: LEADER, 2: FOLLOWER, 3: BEHIND}), None),
         # The last report of a dead node does not count.
         (
             replace(moving((3,), {1: LEADER, 3: FOLLOWER}), alive=frozenset((life(1), life(2)))),

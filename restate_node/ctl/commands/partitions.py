@@ -96,13 +96,22 @@ def mode_text(status: PartitionProcessorStatus) -> str:
 
 
 def status_text(status: PartitionProcessorStatus) -> str:
-    """`Active`, `Starting`, `Catching Up(120)`, or why it is broken."""
+    """`Active`, `Starting`, `Catching Up(120)`, `Receiving(40 % from N2)`, or why it is broken."""
+    if status.HasField("transfer") and status.replay_status == ReplayStatus.STARTING:
+        return f"Receiving({transfer_text(status.transfer)})"
     if status.broken_reason == BrokenReason.BR_AHEAD_OF_LOG:
         return "Broken (ahead of its log)"
     if status.replay_status == ReplayStatus.CATCHING_UP:
         target = f"({status.target_tail_lsn.value})" if status.HasField("target_tail_lsn") else ""
         return f"Catching Up{target}"
     return _REPLAY_TEXT.get(status.replay_status, "Unknown")
+
+
+def transfer_text(transfer: cluster_pb2.Transfer) -> str:
+    """`40 % from N2`."""
+    return (
+        f"{100 * transfer.received_bytes // max(1, transfer.size_bytes)} % from N{transfer.source}"
+    )
 
 
 def node_text(node: NodeId) -> str:

@@ -17,6 +17,7 @@ from restate_node.ctl.commands.nodes import (
     title,
     unprovisioned_report,
 )
+from restate_node.ctl.commands.partitions import transfer_text
 from restate_node.ctl.errors import CtlError, NotProvisioned
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
 from restate_node.ctl.output.times import compact
@@ -116,6 +117,10 @@ def _troubles(node: str, state: AliveNode) -> Iterator[str]:
     if ahead_ms := state.clock_ahead_ms:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         yield f"The clock of {node} is {abs(ahead_ms) / 1000:.1f} s {direction} most others"
+    for partition, status in sorted(state.partitions.items()):
+        if status.HasField("transfer"):
+            progress = transfer_text(status.transfer)
+            yield f"The replica of partition {partition} on {node} is being rebuilt: {progress}"
     problems = _problems(state)
     for partition, problem in list(problems.items())[:PROBLEMS_MAX]:
         yield f"The replica of partition {partition} on {node} is stuck: {problem}"
@@ -125,7 +130,11 @@ def _troubles(node: str, state: AliveNode) -> Iterator[str]:
 
 def _problems(state: AliveNode) -> dict[int, str]:
     statuses = sorted(state.partitions.items())
-    return {partition: status.problem for partition, status in statuses if status.problem}
+    return {
+        partition: status.problem
+        for partition, status in statuses
+        if status.problem and not status.HasField("transfer")
+    }
 
 
 def count(node: Node, state: NodeState, logs: Logs) -> Counts:

@@ -37,12 +37,26 @@ ADVANCE_MIN: Final = 2
 """A new point needs at least this distance, because the former point's record also uses an LSN."""
 
 
-def mode_of(configured: DurabilityMode | None, *, replicas: int, workers: int) -> DurabilityMode:
-    """The mode in effect: the configured one, or a default for the size of the cluster."""
+def mode_of(
+    configured: DurabilityMode | None,
+    *,
+    replicas: int,
+    workers: int,
+    relies_on_peers: bool = False,
+    has_fewer_copies: bool = False,
+) -> DurabilityMode:
+    """The mode in effect: the configured one, or a default.
+
+    `relies_on_peers`: there is no repository, and a new replica can get its store from another one.
+    `has_fewer_copies`: the partition survives fewer failures than its log, so its replicas alone
+    cannot replace the log.
+    """
     if configured is not None:
         return configured
     in_cluster = replicas > 1 or workers > 1
-    return DurabilityMode.BALANCED if in_cluster else DurabilityMode.REPLICA_SET_ONLY
+    if has_fewer_copies or (in_cluster and not relies_on_peers):
+        return DurabilityMode.BALANCED
+    return DurabilityMode.REPLICA_SET_ONLY
 
 
 def durable_point(

@@ -10,6 +10,7 @@ from typing import Final
 
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.roles.worker.invoker.context import Services
@@ -26,6 +27,7 @@ from restate_node.types.ids import (
     PartitionId,
     PlainNodeId,
 )
+from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import NodeState
 from restate_node.types.options.worker import WorkerOptions
 
@@ -54,6 +56,7 @@ class Neighbours:
     """The state of a node's processors; raises RpcFailure."""
     workers: Callable[[], int]
     """The number of workers, including this one."""
+    log_replication: Callable[[], ReplicationProperty] = lambda: ReplicationProperty.of_nodes(1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +82,8 @@ class WorkerContext:
     record_limit: RecordLimit = field(default_factory=RecordLimit)
     disk_is_full: Callable[[], bool] = lambda: False
     """Whether the node takes no new work, because its disk has no room for it."""
+    fabric: Fabric | None = None
+    """None: replicas get no stores from their peers."""
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor opens its store."""
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -4,6 +4,7 @@
     partition table ──────────────────────────┴─▶ reconcile ─▶ a processor per partition
     ingress, admin ─ `leader.requests.HANDLERS` ─▶ the partition's leader
     admin ─ CreateSnapshot ─▶ the partition's processor
+    another replica ─ OpenCheckpoint ─▶ a copy of the store (`snapshots.offers`)
     controller ─ GetNodeState ─▶ the status of each
 
 A node runs the partitions whose current or next replica set names it. It learns of them from the
@@ -39,13 +40,14 @@ from restate_node.roles.worker.queries.introspection import (
 )
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor
+from restate_node.roles.worker.snapshots.offers import Offers
 from restate_node.roles.worker.snapshots.taking import remove_leftovers
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.backoff import jittered
 from restate_node.types.execution.rules import RulesSynced, SyncRules
-from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.invocations import (
     Bounds,
@@ -119,6 +121,9 @@ class PartitionManager:
         self._router.serve(ReadBounds, self._serve_read_bounds)
         for kind in HANDLERS:
             self._router.on(kind, self._on_request_to_leader)
+        Offers(self._context, lambda number: self._processor(number).sound_store()).serve(
+            self._router
+        )
         remove_leftovers(self._context.disk)
         measured = PartitionMetrics(self._context, self._processors)
         self._context.services.meters.samplers.append(measured.sample)
@@ -146,14 +151,10 @@ class PartitionManager:
     def _processors(self) -> Mapping[PartitionId, PartitionProcessor]:
         return {number: running.processor for number, running in self._running.items()}
 
-    def _led(self) -> list[tuple[LedPartition, tuple[PlainNodeId, ...]]]:
+    def _led(self) -> list[tuple[LedPartition, EpochMetadata]]:
         """The partitions that this node leads, each with its replicas."""
         found = ((number, running.processor.led()) for number, running in self._running.items())
-        return [
-            (led, tuple(self._orders[number].metadata.replicas))
-            for number, led in found
-            if led is not None
-        ]
+        return [(led, self._orders[number].metadata) for number, led in found if led is not None]
 
     # ------------------------------------------------------------ requests
 
@@ -249,16 +250,16 @@ class PartitionManager:
         partition = self._table.value.partitions.get(number)
         if running is not None and not running.is_stopping:
             if wanted:
-                running.processor.order(self._mode(order))
+                self._instruct(running.processor, order)
             else:
                 self._running[number] = replace(running, is_stopping=True)
                 running.task.cancel()
         elif running is None and wanted and partition is not None:
-            self._start(partition, self._mode(order))
+            self._start(partition, order)
 
-    def _start(self, partition: Partition, mode: RunMode) -> None:
+    def _start(self, partition: Partition, order: ProcessorOrder) -> None:
         processor = PartitionProcessor(partition, self._context)
-        processor.order(mode)
+        self._instruct(processor, order)
         name = f"processor of partition {partition.id}"
         task = self._context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, name, processor.run())
         self._running[partition.id] = Running(processor, task)
@@ -271,9 +272,10 @@ class PartitionManager:
             self._context.services.meters.counts[metrics.PROCESSOR_STOPS, "ordered"] += 1
             self._reconcile(number)
 
-    def _mode(self, order: ProcessorOrder) -> RunMode:
+    def _instruct(self, processor: PartitionProcessor, order: ProcessorOrder) -> None:
         leads = order.target_leader == self._context.me
-        return RunMode.LEADER if leads else RunMode.FOLLOWER
+        processor.replicas = order.metadata.replicas
+        processor.order(RunMode.LEADER if leads else RunMode.FOLLOWER)
 
     # ------------------------------------------------------------ worker state
 

@@ -30,6 +30,7 @@ from restate_node.runtime.ports import (
     FileEntry,
     Piece,
     Pieces,
+    Result,
     StoreError,
     StoreLocked,
     StoreOptions,
@@ -194,6 +195,10 @@ class RealDisk:
             while size_bytes := file.readinto(buffer):
                 yield buffer[:size_bytes]
                 self.courtesy.wait(size_bytes)
+
+    async def in_thread(self, work: Callable[[], Result]) -> Result:
+        """Run work that blocks. If cancelled, it first completes."""
+        return await finish_in_thread(work)
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:
         """Write a temporary file, sync and rename it, on threads. Raises StoreError, StoreFull."""

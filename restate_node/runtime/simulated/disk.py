@@ -10,6 +10,7 @@ from restate_node.runtime.ports import (
     DiskSpace,
     FileEntry,
     Pieces,
+    Result,
     StoreError,
     StoreLocked,
     StoreOptions,
@@ -127,6 +128,10 @@ class SimDisk:
         for start in range(0, len(content), FILE_PIECE_BYTES_MAX):
             self._check_alive()
             yield content[start : start + FILE_PIECE_BYTES_MAX]
+
+    async def in_thread(self, work: Callable[[], Result]) -> Result:
+        await asyncio.sleep(self._medium.sync_seconds())
+        return work()
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:
         normal(path)

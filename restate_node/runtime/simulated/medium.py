@@ -16,6 +16,7 @@ Legal faults, and why:
     busy            compaction is behind; nothing was written
     damaged log     the end of what was synced is unreadable, too: the store is at an earlier state
                     and says so. Only by `damage_log`, for a copy that the replication can spare
+    damaged store   the store's own checksums fail, and it says so at each read
     older copy      an operator restores a backup of the disk, or of one store
     bit flip        silent corruption below the store's own checksums, or a bug above them; layers
                     that keep copies must notice and repair

@@ -25,7 +25,7 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 
-from restate_node.runtime.ports import StoreError, StoreFull, WriteBatch
+from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull, WriteBatch
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.sorted_map import Row, SortedMap
@@ -143,6 +143,8 @@ class SimStore:
         return found
 
     def _rows(self, family: str) -> SortedMap:
+        if self._image.is_damaged:
+            raise StoreDamaged(f"{self._path}: block checksum mismatch")
         rows = self._image.families.get(family)
         assert rows is not None, f"{self._path} has no family {family}: name it in StoreOptions"
         return rows

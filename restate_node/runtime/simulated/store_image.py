@@ -98,6 +98,8 @@ class StoreImage:
     )
     lost_writes: bool = False
     """Synced batches were undone, and no process has synced since then."""
+    is_damaged: bool = False
+    """Its own checksums fail: each read raises StoreDamaged."""
     owner: Incarnation | None = None
     written: int = 0
     """Batches ever written; the newest pending batch is number `written`."""

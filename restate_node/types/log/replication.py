@@ -90,6 +90,15 @@ class ReplicationProperty:
             return self.copies
         return dict(self.factors).get(scope)
 
+    def survives_as_much_as(self, other: ReplicationProperty) -> bool:
+        """Whether it spreads over at least as many nodes, zones and regions as the other."""
+        return all(self._domains(scope) >= factor for scope, factor in other.factors)
+
+    def _domains(self, scope: LocationScope) -> int:
+        """Copies in different regions are also in different zones, and on different nodes."""
+        scopes = list(LocationScope)
+        return max(self.factor(wider) or 1 for wider in scopes[scopes.index(scope) :])
+
     def __str__(self) -> str:
         return "{" + ", ".join(f"{scope.value}: {factor}" for scope, factor in self.factors) + "}"
 

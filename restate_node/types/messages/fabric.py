@@ -31,6 +31,8 @@ class Swimlane(IntEnum):
     APPEND = 2
     READ = 3
     INGRESS = 4
+    TRANSFER = 5
+    """Since format 3."""
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):

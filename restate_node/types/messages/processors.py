@@ -12,7 +12,7 @@ from enum import IntEnum
 
 import msgspec
 
-from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId
+from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
 
 
@@ -44,6 +44,15 @@ class ReplayStatus(IntEnum):
     CATCHING_UP = 3
 
 
+class Transfer(_Message, frozen=True):
+    """A replica gets its store from that node. The log must keep the records above `applied`."""
+
+    source: PlainNodeId
+    applied: Lsn
+    size_bytes: int
+    received_bytes: int = 0
+
+
 class ProcessorStatus(_Message, frozen=True):
     """The status of one processor on its node. LSNs name records, except `target_tail_lsn`, which
     is the next free one.
@@ -64,6 +73,8 @@ class ProcessorStatus(_Message, frozen=True):
     archived_lsn: Lsn | None = None
     problem: str | None = None
     """Why the processor does not run, and what to do. Earlier releases ignore it."""
+    transfer: Transfer | None = None
+    """From its beginning until the replica has caught up. Since format 3."""
 
 
 class GetNodeState(_Message, frozen=True):

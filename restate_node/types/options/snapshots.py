@@ -25,6 +25,9 @@ class SnapshotOptions:
         int | None,
         count("Minimum number of records between two snapshots. Unset: any number."),
     ] = None
+    from_peers: Annotated[
+        bool, flag("Without a suitable snapshot, a replica gets its store from another replica.")
+    ] = True
     num_retained: Annotated[int, count("Snapshots kept per partition.", minimum=1)] = 1
     export_concurrency_limit: Annotated[int, count("Snapshots at a time.", minimum=1)] = 4
     aws_profile: Annotated[str | None, text("Profile of the AWS configuration files.")] = None

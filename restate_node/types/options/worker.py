@@ -40,7 +40,7 @@ class WorkerOptions:
         DurabilityMode | None,
         choice(
             "Where the effects of a record must be stored before the log is trimmed. "
-            "Unset: balanced in a cluster, replica-set-only on a single node.",
+            "Unset: balanced in a cluster with a repository, else replica-set-only.",
             DurabilityMode,
         ),
     ] = None

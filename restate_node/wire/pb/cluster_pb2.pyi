@@ -111,7 +111,7 @@ class DeadNode(_message.Message):
     def __init__(self, last_seen_alive: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class PartitionProcessorStatus(_message.Message):
-    __slots__ = ("updated_at", "planned_mode", "effective_mode", "last_observed_leader_epoch", "last_observed_leader_node", "last_applied_log_lsn", "last_record_applied_at", "replay_status", "durable_lsn", "target_tail_lsn", "last_archived_log_lsn", "last_applied_rule_book_version", "last_applied_schema_version", "enabled_features", "storage_version", "detailed_effective_mode", "broken_reason", "problem")
+    __slots__ = ("updated_at", "planned_mode", "effective_mode", "last_observed_leader_epoch", "last_observed_leader_node", "last_applied_log_lsn", "last_record_applied_at", "replay_status", "durable_lsn", "target_tail_lsn", "last_archived_log_lsn", "last_applied_rule_book_version", "last_applied_schema_version", "enabled_features", "storage_version", "detailed_effective_mode", "broken_reason", "problem", "transfer")
     UPDATED_AT_FIELD_NUMBER: _ClassVar[int]
     PLANNED_MODE_FIELD_NUMBER: _ClassVar[int]
     EFFECTIVE_MODE_FIELD_NUMBER: _ClassVar[int]
@@ -130,6 +130,7 @@ class PartitionProcessorStatus(_message.Message):
     DETAILED_EFFECTIVE_MODE_FIELD_NUMBER: _ClassVar[int]
     BROKEN_REASON_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    TRANSFER_FIELD_NUMBER: _ClassVar[int]
     updated_at: _timestamp_pb2.Timestamp
     planned_mode: RunMode
     effective_mode: RunMode
@@ -148,7 +149,18 @@ class PartitionProcessorStatus(_message.Message):
     detailed_effective_mode: DetailedRunMode
     broken_reason: BrokenReason
     problem: str
-    def __init__(self, updated_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., planned_mode: _Optional[_Union[RunMode, str]] = ..., effective_mode: _Optional[_Union[RunMode, str]] = ..., last_observed_leader_epoch: _Optional[_Union[_common_pb2.LeaderEpoch, _Mapping]] = ..., last_observed_leader_node: _Optional[_Union[_common_pb2.NodeId, _Mapping]] = ..., last_applied_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_record_applied_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., replay_status: _Optional[_Union[ReplayStatus, str]] = ..., durable_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., target_tail_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_archived_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_applied_rule_book_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., last_applied_schema_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., enabled_features: _Optional[_Iterable[str]] = ..., storage_version: _Optional[int] = ..., detailed_effective_mode: _Optional[_Union[DetailedRunMode, str]] = ..., broken_reason: _Optional[_Union[BrokenReason, str]] = ..., problem: _Optional[str] = ...) -> None: ...
+    transfer: Transfer
+    def __init__(self, updated_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., planned_mode: _Optional[_Union[RunMode, str]] = ..., effective_mode: _Optional[_Union[RunMode, str]] = ..., last_observed_leader_epoch: _Optional[_Union[_common_pb2.LeaderEpoch, _Mapping]] = ..., last_observed_leader_node: _Optional[_Union[_common_pb2.NodeId, _Mapping]] = ..., last_applied_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_record_applied_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., replay_status: _Optional[_Union[ReplayStatus, str]] = ..., durable_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., target_tail_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_archived_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_applied_rule_book_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., last_applied_schema_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., enabled_features: _Optional[_Iterable[str]] = ..., storage_version: _Optional[int] = ..., detailed_effective_mode: _Optional[_Union[DetailedRunMode, str]] = ..., broken_reason: _Optional[_Union[BrokenReason, str]] = ..., problem: _Optional[str] = ..., transfer: _Optional[_Union[Transfer, _Mapping]] = ...) -> None: ...
+
+class Transfer(_message.Message):
+    __slots__ = ("source", "size_bytes", "received_bytes")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RECEIVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    source: int
+    size_bytes: int
+    received_bytes: int
+    def __init__(self, source: _Optional[int] = ..., size_bytes: _Optional[int] = ..., received_bytes: _Optional[int] = ...) -> None: ...
 
 class ReplicationProperty(_message.Message):
     __slots__ = ("replication_property",)

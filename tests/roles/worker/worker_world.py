@@ -259,6 +259,10 @@ class MemoryLogs:
         self.logs[log].trimmed = max(self.logs[log].trimmed, trim_point)
         return trim_point
 
+    async def trim_point(self, log: LogId) -> Lsn:
+        self._check()
+        return self.logs[log].trimmed
+
     def _check(self) -> None:
         if self.unavailable:
             raise LogUnavailable("no log servers")

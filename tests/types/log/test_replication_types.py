@@ -59,3 +59,20 @@ def test_node_factor_is_the_number_of_copies() -> None:
     factors = [zones.factor(scope) for scope in LocationScope]
     assert factors == [2, 2, None]
     assert zones.scopes == {LocationScope.ZONE}
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"),
+    [
+        ("{node: 2}", "{node: 2}", True),
+        ("{node: 1}", "{node: 2}", False),
+        ("{node: 3}", "{zone: 2}", False),
+        ("{zone: 2}", "{node: 2}", True),
+        ("{region: 2}", "{zone: 2}", True),
+        ("{zone: 2, node: 2}", "{zone: 2, node: 3}", False),
+    ],
+)
+def test_which_replication_survives_more(one: str, other: str, expected: bool) -> None:
+    """Goal: more copies do not make up for fewer zones. Method: a table."""
+    parse = ReplicationProperty.parse
+    assert parse(one).survives_as_much_as(parse(other)) is expected

@@ -21,7 +21,7 @@ from restate_node.roles.admin.controller.cluster_state import (
 )
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.processors import ProcessorStatus
+from restate_node.types.messages.processors import ProcessorStatus, Transfer
 from restate_node.wire.pb import cluster_pb2, common_pb2
 
 Tails: TypeAlias = Mapping[PartitionId, Lsn]
@@ -92,6 +92,17 @@ def _processor(status: ProcessorStatus, tail: Lsn) -> cluster_pb2.PartitionProce
         last_observed_leader_epoch=None if epoch is None else {"value": epoch},
         last_record_applied_at=_timestamp(status.applied_at_ms),
         problem=status.problem,
+        transfer=_transfer(status.transfer),
+    )
+
+
+def _transfer(transfer: Transfer | None) -> cluster_pb2.Transfer | None:
+    if transfer is None:
+        return None
+    return cluster_pb2.Transfer(
+        source=transfer.source,
+        size_bytes=transfer.size_bytes,
+        received_bytes=transfer.received_bytes,
     )
 
 

@@ -300,6 +300,7 @@ def _processor_values(status: ProcessorStatus) -> dict[str, Any]:
         "durable_log_lsn": status.durable_lsn,
         "archived_log_lsn": status.archived_lsn,
         "target_tail_lsn": status.target_tail_lsn,
+        "broken_reason": status.problem,
         "enabled_features": [],
         "enabled_storage_features": [],
     }

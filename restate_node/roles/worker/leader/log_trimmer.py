@@ -4,8 +4,9 @@
     every 30 s   points in the log that are older than trim-delay-interval ─▶ trim
 
 The points are in the log so that the delay survives a change of the leader, and so that the durable
-point only rises. If a replica does not answer, it counts as one without any state. Without a
-repository nothing is archived, so nothing is trimmed; a warning says that once.
+point only rises. If a replica does not answer, it counts as one without any state. While a
+replica gets its store from another one, the log is not trimmed, so that it can catch up afterwards.
+If the mode needs snapshots and there is no repository, nothing is trimmed; a warning says why.
 
 Drives `protocol.log.durability`; `run` is one task per worker. It writes nothing while nothing is
 new.
@@ -28,17 +29,20 @@ from restate_node.protocol.log.durability import (
     mode_of,
 )
 from restate_node.roles.worker.context import Neighbours, WorkerContext
+from restate_node.types.data_format import Feature
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.processors import ProcessorStatus
 from restate_node.types.options.choices import DurabilityMode
-from restate_node.types.partitions import Partition
+from restate_node.types.partitions import EpochMetadata, Partition
 from restate_node.types.wal import UpdateDurability
 
 logger = structlog.get_logger(__name__)
 
 PROPOSE_INTERVAL_S: Final = 5.0
 ROUNDS_PER_TRIM: Final = 6
+FEWER_COPIES: Final = "partitions have fewer copies than logs: raise the partition replication"
 
 NEEDS_ARCHIVE: Final = frozenset((
     DurabilityMode.BALANCED,
@@ -59,8 +63,8 @@ class LedPartition:
     propose: Callable[[UpdateDurability], None]
 
 
-Led = list[tuple[LedPartition, tuple[PlainNodeId, ...]]]
-Durable = Mapping[PlainNodeId, Mapping[PartitionId, Lsn | None]]
+Led = list[tuple[LedPartition, EpochMetadata]]
+Statuses = Mapping[PartitionId, ProcessorStatus]
 
 
 class LogTrimmer:
@@ -69,63 +73,97 @@ class LogTrimmer:
     def __init__(
         self, context: WorkerContext, neighbours: Neighbours, led: Callable[[], Led]
     ) -> None:
-        """`led` returns the partitions that this node leads now, each with its replicas' nodes."""
+        """`led` returns the partitions that this node leads now, each with its replica sets."""
         self._context = context
         self._neighbours = neighbours
         self._led = led
-        self._has_warned = False
+        self._warned: set[str] = set()
 
     async def run(self) -> None:
         """Trim logs until cancelled."""
         while True:
+            transferred: set[PartitionId] = set()
             for _ in range(ROUNDS_PER_TRIM):
                 await asyncio.sleep(PROPOSE_INTERVAL_S)
-                await self._propose()
+                transferred = await self._propose()
             for led, _ in self._led():
-                await self._trim(led)
+                if led.partition.id not in transferred:
+                    await self._trim(led)
 
     # ------------------------------------------------------------ inside
 
-    def _mode(self, replicas: tuple[PlainNodeId, ...]) -> DurabilityMode:
-        configured = self._context.options.durability_mode
-        return mode_of(configured, replicas=len(replicas), workers=self._neighbours.workers())
+    def _mode(self, epoch: EpochMetadata) -> DurabilityMode:
+        context = self._context
+        return mode_of(
+            context.options.durability_mode,
+            replicas=len(epoch.replicas),
+            workers=self._neighbours.workers(),
+            relies_on_peers=context.snapshots is None and self._why_not_from_peers() is None,
+            has_fewer_copies=self._has_fewer_copies(epoch),
+        )
 
-    def _may_have_point(self, led: LedPartition, replicas: tuple[PlainNodeId, ...]) -> bool:
-        mode = self._mode(replicas)
+    def _why_not_from_peers(self) -> str | None:
+        if not self._context.options.snapshots.from_peers or self._context.fabric is None:
+            return "worker.snapshots.from-peers is off"
+        if not self._context.cluster_format.has(Feature.CHECKPOINTS):
+            return "nodes of an earlier release cannot get stores from their peers"
+        return None
+
+    def _has_fewer_copies(self, epoch: EpochMetadata) -> bool:
+        of_log = self._neighbours.log_replication()
+        sets = [one for one in (epoch.current, epoch.next) if one is not None]
+        return not all(one.replication.survives_as_much_as(of_log) for one in sets)
+
+    def _may_have_point(self, led: LedPartition, epoch: EpochMetadata) -> bool:
+        mode = self._mode(epoch)
         if mode is DurabilityMode.NONE:
             return False
         if mode not in NEEDS_ARCHIVE:
             return True
-        if self._context.snapshots is None and not self._has_warned:
-            self._has_warned = True
-            logger.warning("logs are not trimmed: no snapshot repository is configured")
+        if self._context.snapshots is None and epoch.next is None:
+            self._warn(mode)
         return led.archived is not None
 
-    async def _propose(self) -> None:
-        led = [(led, nodes) for led, nodes in self._led() if self._may_have_point(led, nodes)]
-        durable = await self._ask({node for _, nodes in led for node in nodes})
-        now_ms = self._context.clock.unix_ms()
-        for one, nodes in led:
-            number = one.partition.id
+    def _warn(self, mode: DurabilityMode) -> None:
+        reason = self._why_not_from_peers() or FEWER_COPIES
+        if self._context.options.durability_mode is not None:
+            reason = f"worker.durability-mode is {mode.value}"
+        if reason not in self._warned:
+            self._warned.add(reason)
+            logger.warning(
+                "logs are not trimmed: no snapshot repository is configured", reason=reason
+            )
+
+    async def _propose(self) -> set[PartitionId]:
+        """Returns the partitions of which a replica is getting its store."""
+        led = [(led, epoch) for led, epoch in self._led() if self._may_have_point(led, epoch)]
+        statuses = await self._ask({node for _, epoch in led for node in epoch.replicas})
+        now_ms, me = self._context.clock.unix_ms(), self._context.me.id
+        transferred: set[PartitionId] = set()
+        for one, epoch in led:
+            others = [statuses[node].get(one.partition.id) for node in epoch.replicas - {me}]
+            if any(status and status.transfer for status in others):
+                transferred.add(one.partition.id)
             known = [
-                one.durable if node == self._context.me.id else durable[node].get(number)
-                for node in nodes
+                one.durable,
+                *(None if status is None else status.durable_lsn for status in others),
             ]
-            point = durable_point(self._mode(nodes), one.archived, known)
+            point = durable_point(self._mode(epoch), one.archived, known)
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
+        return transferred
 
-    async def _ask(self, nodes: set[PlainNodeId]) -> Durable:
+    async def _ask(self, nodes: set[PlainNodeId]) -> Mapping[PlainNodeId, Statuses]:
         others = sorted(nodes - {self._context.me.id})
         answers = await asyncio.gather(*(self._ask_one(node) for node in others))
         return dict(zip(others, answers, strict=True))
 
-    async def _ask_one(self, node: PlainNodeId) -> Mapping[PartitionId, Lsn | None]:
+    async def _ask_one(self, node: PlainNodeId) -> Statuses:
         try:
             state = await self._neighbours.ask(node)
         except RpcFailure:
             return {}
-        return {status.partition: status.durable_lsn for status in state.processors}
+        return {status.partition: status for status in state.processors}
 
     async def _trim(self, led: LedPartition) -> None:
         delay_ms = self._context.options.trim_delay_interval_ms

@@ -1,94 +1,165 @@
 """Where a processor takes its state from before it opens its store.
 
-    store here, no gap known      open it; the log has the rest
-    no store                      the newest snapshot if there is one, else begin empty
-    trim gap up to LSN x          a snapshot that reaches x, in place of the store
+    store here, nothing wrong     open it; the log has the rest
+    no store                      a snapshot, else a peer's store, else begin empty
+    trim gap up to LSN x          a snapshot that reaches x, else a peer's store
+    damaged store                 a snapshot that reaches the log, else a peer's store, else begin
+                                  empty if the log was never trimmed
+    store ahead of its log        a peer's store
 
-    repository ─▶ pp-snapshots/<p>, verified ─▶ db/<p> moved aside ─▶ renamed to db/<p> ─▶ opened
+    source ─▶ pp-snapshots/<p>, verified ─▶ db/<p> moved aside ─▶ renamed to db/<p> ─▶ opened
 
-A gap is never skipped. Without a snapshot that bridges it, the processor is parked, reports what is
-missing in the words of Restate's manual, and tries again. The old store is replaced only when the
-new one is complete. A crash in between leaves no store, which is the second case.
+A gap is never skipped. Without a source, the processor is parked, reports what is missing, and
+tries again. The old store is moved only when the new one is complete. A crash in between leaves no
+store, which is the second case. To begin empty is always correct: the log then has all records, or
+reports a trim gap.
 
-To begin empty is always correct: the log then has all records, or reports a trim gap.
+A damaged store stays in db-damaged/<p> until the new one has caught up. One that was ahead of its
+log stays in db-ahead for an operator, because it may have records that the log has lost.
 
 Driven by the processor, before each of its lives.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
 import structlog
 
+from restate_node.bifrost.errors import LogError
+from restate_node.protocol.store_sources import WORTH_A_TRANSFER
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.errors import (
     CannotProceed,
+    DamagedStore,
     NoRepository,
     NoSnapshotAvailable,
     SnapshotBeforeTarget,
+    StoreAheadOfLog,
     TrimGapEncountered,
     UnusableSnapshot,
 )
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.snapshots.errors import NoSnapshot, SnapshotError, SnapshotTooOld
-from restate_node.roles.worker.snapshots.repository import DownloadedSnapshot, SnapshotRepository
+from restate_node.roles.worker.snapshots.peers import PeerStores
+from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.snapshots.taking import DOWNLOADS, DiskDirectory
 from restate_node.runtime.ports import ObjectStoreError
-from restate_node.types.log.offsets import Lsn
+from restate_node.types.data_format import Feature
+from restate_node.types.ids import plain_text
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.partitions import Partition
 
 logger = structlog.get_logger(__name__)
+
+DAMAGED: Final = "db-damaged"
+AHEAD: Final = "db-ahead"
 
 
 class Bootstrap:
     """Prepares the store of one processor, across all its restarts."""
 
-    def __init__(self, partition: Partition, context: WorkerContext) -> None:
+    def __init__(
+        self, partition: Partition, context: WorkerContext, peers: PeerStores | None = None
+    ) -> None:
         self._partition = partition
         self._context = context
+        self._peers = peers
+        self._directory = DiskDirectory(context.disk, f"{DOWNLOADS}/{partition.id}")
         self._target: Lsn | None = None
         """The last record of the trim gap: the log begins after it."""
+        self._defect: DamagedStore | StoreAheadOfLog | None = None
+        self.rebuilds = 0
 
     def explain(self, gap: TrimGapEncountered) -> Exception:
         """Remember the gap. Returns the error that names what is missing."""
         self._target = gap.last
-        return NoRepository() if self._context.snapshots is None else gap
+        return NoRepository() if self._context.snapshots is None and not self._uses_peers else gap
+
+    def condemn(self, defect: DamagedStore | StoreAheadOfLog) -> None:
+        """The next `run` replaces the store, if it finds a source."""
+        self._defect = defect
 
     async def run(self) -> None:
         """Leave either a usable store or none. Raises CannotProceed, StoreError. After
         cancellation, the store is the old one, the new one, or gone.
         """
-        repository = self._context.snapshots
-        if self._target is not None:
-            if repository is None:
-                raise NoRepository
-            await self._bridge(repository, self._target)
-        elif repository is not None and not self._has_store():
-            await self._begin(repository)
+        if self._defect is not None and self._has_store():
+            await self._rebuild(self._defect)
+        elif self._target is not None:
+            await self._bridge(self._target)
+        elif not self._has_store():
+            await self._begin()
+        self._defect = None
 
     def opened(self, store: PartitionStore) -> None:
         """Forget the trim gap if the store has reached the end of it."""
         if self._target is not None and store.applied >= self._target:
             self._target = None
 
-    # ------------------------------------------------------------ inside
+    async def caught_up(self) -> None:
+        """The store works, so the damaged one is not needed any more. Raises StoreError."""
+        if self._peers is not None:
+            self._peers.transfer = None
+        if self._context.disk.exists(path := f"{DAMAGED}/{self._partition.id}"):
+            await self._context.disk.discard(path)
+            logger.info("partition store rebuilt", partition=self._partition.id)
 
-    def _has_store(self) -> bool:
-        return self._context.disk.exists(store_path(self._partition.id))
+    # ------------------------------------------------------------ the cases
 
-    async def _begin(self, repository: SnapshotRepository) -> None:
+    async def _begin(self) -> None:
         number = self._partition.id
-        try:
-            await self._fetch(repository, None)
-        except NoSnapshot:
-            logger.info("partition started without a snapshot", partition=number)
-        except (SnapshotError, ObjectStoreError, UnusableSnapshot) as error:
-            logger.warning(
-                "partition started without a snapshot", partition=number, reason=str(error)
-            )
+        if self._context.snapshots is not None:
+            try:
+                await self._from_repository(self._context.snapshots, None)
+                return
+            except NoSnapshot:
+                logger.info("partition started without a snapshot", partition=number)
+            except (SnapshotError, ObjectStoreError, UnusableSnapshot) as error:
+                logger.warning(
+                    "partition started without a snapshot", partition=number, reason=str(error)
+                )
+        await self._from_peer(WORTH_A_TRANSFER)
 
-    async def _bridge(self, repository: SnapshotRepository, target: Lsn) -> None:
+    async def _bridge(self, target: Lsn) -> None:
         try:
-            await self._fetch(repository, target)
+            await self._from_snapshot_beyond(target)
+        except CannotProceed:
+            if not await self._from_peer(target):
+                raise
+
+    async def _rebuild(self, defect: DamagedStore | StoreAheadOfLog) -> None:
+        """Raises CannotProceed if there is no source."""
+        sources: list[Callable[[], Awaitable[bool]]] = [lambda: self._from_peer(INVALID_LSN)]
+        if isinstance(defect, DamagedStore):
+            # A snapshot may have been taken of damaged files, so peers come first every other time.
+            sources.insert(self.rebuilds % 2, self._from_snapshot)
+            sources.append(self._from_log)
+        for source in sources:
+            with suppress(CannotProceed, LogError):
+                if await source():
+                    self.rebuilds += 1
+                    return
+        if isinstance(defect, StoreAheadOfLog):
+            self._defect = None  # The next life looks again: the log may have its records back.
+        raise CannotProceed(str(defect))
+
+    # ------------------------------------------------------------ the sources
+
+    async def _from_snapshot(self) -> bool:
+        if self._context.snapshots is None:
+            return False
+        await self._from_snapshot_beyond(await self._context.log.trim_point(self._partition.log_id))
+        return True
+
+    async def _from_snapshot_beyond(self, target: Lsn) -> None:
+        """Raises CannotProceed, in the words of Restate's manual."""
+        if self._context.snapshots is None:
+            raise NoRepository
+        try:
+            await self._from_repository(self._context.snapshots, target)
         except NoSnapshot:
             raise NoSnapshotAvailable from None
         except SnapshotTooOld:
@@ -96,38 +167,83 @@ class Bootstrap:
         except (SnapshotError, ObjectStoreError) as error:
             raise CannotProceed(f"no snapshot beyond LSN {target}: {error}") from None
 
-    async def _fetch(self, repository: SnapshotRepository, target: Lsn | None) -> None:
+    async def _from_repository(self, repository: SnapshotRepository, target: Lsn | None) -> None:
         """Download, check, swap. Raises SnapshotError, ObjectStoreError, UnusableSnapshot."""
-        directory = DiskDirectory(self._context.disk, f"{DOWNLOADS}/{self._partition.id}")
+        number = self._partition.id
         async with self._context.downloading:
-            await directory.clear()
-            logger.info("looking for a snapshot", partition=self._partition.id, target_lsn=target)
-            found = await repository.download(self._partition.id, directory, at_least=target)
-        self._check(found)
-        await self._swap(directory, found)
-
-    def _check(self, found: DownloadedSnapshot) -> None:
-        theirs, ours = found.metadata.key_range, self._partition.key_range
-        if theirs != ours:
-            snapshot = found.metadata.snapshot.snapshot_id
+            await self._directory.clear()
+            logger.info("looking for a snapshot", partition=number, target_lsn=target)
+            found = await repository.download(number, self._directory, at_least=target)
+        snapshot, theirs = found.metadata.snapshot.snapshot_id, found.metadata.key_range
+        if theirs != (ours := self._partition.key_range):
             raise UnusableSnapshot(f"{snapshot} holds keys {theirs}, this partition {ours}")
-
-    async def _swap(self, directory: DiskDirectory, found: DownloadedSnapshot) -> None:
-        """Replace the closed store in one turn of the loop, so that no other task can open it in
-        between. The old store is renamed first and removed afterwards, because removing takes long.
-        """
-        disk, place = self._context.disk, store_path(self._partition.id)
-        aside = f"{directory.path}-replaced"
-        disk.remove_tree(aside)
-        if disk.exists(place):
-            disk.rename(place, aside)
-        disk.rename(directory.path, place)
-        await disk.discard(aside)
+        await self._swap()
         logger.info(
             "Downloaded partition snapshot: it replaces the local store",
-            partition=self._partition.id,
-            snapshot=str(found.metadata.snapshot.snapshot_id),
+            partition=number,
+            snapshot=str(snapshot),
             min_applied_lsn=found.min_applied_lsn,
             size_bytes=found.metadata.size_bytes,
             passed_over=[str(bad.snapshot.snapshot_id) for bad in found.passed_over],
         )
+
+    async def _from_peer(self, at_least: Lsn) -> bool:
+        if self._peers is None or not self._uses_peers:
+            return False
+        for source in await self._peers.sources(at_least):
+            async with self._context.downloading:
+                await self._directory.clear()
+                transfer = await self._peers.fetch(source, self._directory)
+            if transfer is not None:
+                await self._swap()
+                logger.info(
+                    "store received",
+                    partition=self._partition.id,
+                    source=plain_text(source),
+                    min_applied_lsn=transfer.applied,
+                    size_bytes=transfer.size_bytes,
+                )
+                return True
+            await self._directory.clear()
+        return False
+
+    async def _from_log(self) -> bool:
+        if await self._context.log.trim_point(self._partition.log_id):
+            return False
+        await self._context.disk.discard(self._move_aside())
+        return True
+
+    @property
+    def _uses_peers(self) -> bool:
+        context = self._context
+        is_wanted = self._peers is not None and context.options.snapshots.from_peers
+        return is_wanted and context.cluster_format.has(Feature.CHECKPOINTS)
+
+    # ------------------------------------------------------------ directories
+
+    def _has_store(self) -> bool:
+        return self._context.disk.exists(store_path(self._partition.id))
+
+    async def _swap(self) -> None:
+        """Replace the closed store in one turn of the loop, so that no other task can open it in
+        between. The old store is renamed first and removed afterwards, because removing takes long.
+        """
+        needless = self._move_aside()
+        self._context.disk.rename(self._directory.path, store_path(self._partition.id))
+        await self._context.disk.discard(needless)
+
+    def _move_aside(self) -> str:
+        """Returns a path to remove. Of several damaged stores in a row, the first one is kept."""
+        disk, number = self._context.disk, self._partition.id
+        aside = needless = f"{self._directory.path}-replaced"
+        disk.remove_tree(needless)
+        if not self._has_store():
+            return needless
+        if isinstance(self._defect, StoreAheadOfLog):
+            aside = f"{AHEAD}/{number}-{self._context.clock.unix_ms()}"
+            logger.warning("store ahead of its log kept", partition=number, directory=aside)
+        elif self._defect is not None and not disk.exists(f"{DAMAGED}/{number}"):
+            aside = f"{DAMAGED}/{number}"
+        disk.rename(store_path(number), aside)
+        self._defect = None
+        return needless

@@ -23,7 +23,8 @@ from typing import Final
 
 from restate_node.protocol.partition.overlay import Overlay
 from restate_node.protocol.partition.tables import KIND_BYTES, MACHINE, rows_of
-from restate_node.runtime.ports import KeyValueStore
+from restate_node.runtime.ports import KeyValueStore, StoreDamaged
+from restate_node.runtime.watch import Watch
 
 FAMILY: Final = "data"
 UNWRITTEN_ROWS_MAX: Final = 768
@@ -37,10 +38,12 @@ SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
 class BufferedRows:
     """A TableReader, and the only writer of its database. Reads and writes raise StoreError."""
 
-    __slots__ = ("_recent", "_store", "_unwritten")
+    __slots__ = ("_recent", "_store", "_unwritten", "damage")
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
+        self.damage: Watch[StoreDamaged | None] = Watch(None)
+        """What a read has found. Readers such as queries only report it to their callers."""
         self._unwritten = Overlay()
         self._recent: dict[bytes, bytes | None] = dict(rows_of(self, MACHINE))
         """Rows as they are in the database, the oldest first."""
@@ -62,7 +65,11 @@ class BufferedRows:
             return self._recent[key]
         if self._unwritten.cleared and self._unwritten.is_cleared(key):
             return None
-        row = self._store.get(FAMILY, key)
+        try:
+            row = self._store.get(FAMILY, key)
+        except StoreDamaged as error:
+            self.damage.set(error)
+            raise
         self._remember({key: row})
         return row
 
@@ -80,7 +87,11 @@ class BufferedRows:
         scan = partial(
             self._store.scan, FAMILY, bytes_max=bytes_max, reverse=reverse, keys_only=keys_only
         )
-        rows = self._unwritten.scan_over(scan, start, end, rows_max, reverse=reverse)
+        try:
+            rows = self._unwritten.scan_over(scan, start, end, rows_max, reverse=reverse)
+        except StoreDamaged as error:
+            self.damage.set(error)
+            raise
         return [(key, b"") for key, _ in rows] if keys_only else rows
 
     def change(self, rows: Mapping[bytes, bytes | None], size_bytes: int = 0) -> None:

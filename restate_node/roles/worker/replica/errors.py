@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from restate_node.types import wal
+from restate_node.types.execution.invocations import id_text
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
 
@@ -53,20 +55,44 @@ class StoreAheadOfLog(CannotProceed):
 
     def __init__(self, applied: Lsn, tail: Lsn) -> None:
         super().__init__(
-            f"the store has applied LSN {applied}, but the log ends before {tail}. If the log has "
-            f"lost records, this store may be their only copy: {RESTORE_ADVICE}. If the store "
-            "belongs to another log, move it away, and the node builds it again"
+            f"the store has applied LSN {applied}, but the log ends before {tail}. It stays until "
+            "another replica can send its store. If the log has lost records, this store may be "
+            f"their only copy: {RESTORE_ADVICE}. If it belongs to another log, move it away"
         )
 
 
 class DamagedStore(CannotProceed):
-    """The files of the store are damaged. They stay as they are: they may be the only copy."""
+    """The files of the store are damaged. They stay until there is a source for a new store."""
 
-    def __init__(self, damage: Exception, path: str) -> None:
+    def __init__(self, damage: Exception) -> None:
         super().__init__(
-            f"the store is damaged ({damage}). If a snapshot or the log has its records, move the "
-            f"directory {path} away, and the node builds it again; otherwise {RESTORE_ADVICE}"
+            f"the store is damaged ({damage}), and no snapshot, replica or log has its records: "
+            "they are out of reach. Start a node with another replica of this partition, or else "
+            f"{RESTORE_ADVICE}"
         )
+
+
+class RecordNotApplied(Exception):
+    """Applying a record has raised an exception: a defect of this release. To skip the record would
+    make this replica differ from others.
+    """
+
+    def __init__(self, lsn: Lsn, command: wal.Command, error: Exception) -> None:
+        self.lsn = lsn
+        self.command = type(command).__name__
+        self.invocation = _invocation_of(command)
+        of = "" if self.invocation is None else f" of {self.invocation}"
+        super().__init__(
+            f"LSN {lsn}, {self.command}{of}, cannot be applied ({type(error).__name__}: {error}): "
+            "report this, and start a release that has the correction"
+        )
+
+
+def _invocation_of(command: wal.Command) -> str | None:
+    if isinstance(command, wal.Invoke):
+        return id_text(command.invocation.id)
+    named = getattr(command, "invocation", None)
+    return None if named is None else id_text(named)
 
 
 class UnreadableRecord(CannotProceed):

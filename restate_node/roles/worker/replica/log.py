@@ -76,6 +76,10 @@ class Log(Protocol):
         """Raises UnknownLog, LogUnavailable."""
         ...
 
+    async def trim_point(self, log: LogId) -> Lsn:
+        """The highest trimmed LSN, or 0. Raises UnknownLog, LogUnavailable."""
+        ...
+
     async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
         """Forget up to and including the LSN. Raises UnknownLog, LogUnavailable."""
         ...

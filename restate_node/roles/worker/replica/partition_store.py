@@ -86,6 +86,8 @@ class PartitionStore:
         self._store = store
         self._partition = partition
         self._rows = BufferedRows(store)
+        self.damage = self._rows.damage
+        """Set when a read meets damage. The processor then replaces the store."""
         self.summaries = Summaries(self._rows)
         """For lists."""
         self.commit_listeners: list[Callable[[Transaction], None]] = []

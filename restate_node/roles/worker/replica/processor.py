@@ -6,8 +6,8 @@
 A life is a group of tasks over one opened store; the first that fails ends it. After any failure, a
 new life begins: the store says up to where the log was applied, and the log has the rest. The pause
 before it grows until the replica catches up again. If an operator or another node must act first (a
-trim gap, a lost log), the pauses are longer, and the processor reports STARTING. A newer format
-stops the node: no partition of this release could go on.
+trim gap, a lost log), the pauses are longer, and the processor reports STARTING. A damaged store is
+replaced (`bootstrap`). A newer format stops the node: no partition of this release could go on.
 
 Cancelling `run` steps down, flushes within `CLOSE_TIMEOUT_S`, and closes.
 """
@@ -15,6 +15,7 @@ Cancelling `run` steps down, flushes within `CLOSE_TIMEOUT_S`, and closes.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, cast
 
@@ -24,21 +25,30 @@ from restate_node.protocol.leadership import RunState
 from restate_node.protocol.log.durability import TrimQueue
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import DurabilityAdvanced, Effect
+from restate_node.protocol.store_sources import is_sound
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.election import LeaderDuty
 from restate_node.roles.worker.leader.log_trimmer import LedPartition
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
-from restate_node.roles.worker.replica.errors import CannotProceed, DamagedStore, TrimGapEncountered
+from restate_node.roles.worker.replica.errors import (
+    CannotProceed,
+    DamagedStore,
+    RecordNotApplied,
+    StoreAheadOfLog,
+    TrimGapEncountered,
+)
 from restate_node.roles.worker.replica.index_building import complete_index
-from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
+from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.replay import Replay
+from restate_node.roles.worker.snapshots.peers import PeerStores
 from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES, PartitionSnapshots
 from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull
 from restate_node.runtime.tasks import task_group
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import NewerFormat
+from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import (
     CreateSnapshot,
@@ -92,10 +102,11 @@ class ProcessorLife:
         if repository is not None:
             self.snapshots = PartitionSnapshots(partition, store, context, repository)
 
-    async def run(self) -> None:
+    async def run(self, caught_up: Callable[[], Awaitable[None]]) -> None:
         """Run until cancelled or a task fails. Raises the failures in an ExceptionGroup."""
         try:
             async with task_group() as group:
+                group.create_task(self._watch_store(caught_up))
                 group.create_task(self.replay.run())
                 group.create_task(self.replay.find_target())
                 group.create_task(self.replay.keep_flushed())
@@ -105,6 +116,14 @@ class ProcessorLife:
                     group.create_task(self.snapshots.run(self._is_active_leader))
         finally:
             self.duty.stop()
+
+    async def _watch_store(self, caught_up: Callable[[], Awaitable[None]]) -> None:
+        """Raises StoreDamaged when any reader of the store has met damage."""
+        await self.replay.has_caught_up.wait()
+        await caught_up()
+        damage = await self.store.damage.until(lambda found: found is not None)
+        assert damage is not None
+        raise damage
 
     def _applied(self, effects: list[Effect]) -> None:
         for effect in effects:
@@ -123,6 +142,8 @@ class PartitionProcessor:
     """The handle; `run` is one task of kind PARTITION_PROCESSOR."""
 
     def __init__(self, partition: Partition, context: WorkerContext) -> None:
+        self.replicas: frozenset[PlainNodeId] = frozenset()
+        """The nodes of the current and the next replica set. The manager keeps them up to date."""
         self._partition = partition
         self._context = context
         self._asked_to_lead = asyncio.Event()
@@ -131,7 +152,12 @@ class PartitionProcessor:
         self._failures = 0
         self._problem: str | None = None
         """Why the last life ended, unless an immediate retry may help."""
-        self._bootstrap = Bootstrap(partition, context)
+        self._peers: PeerStores | None = None
+        if context.fabric is not None:
+            self._peers = PeerStores(
+                partition.id, context.fabric, context.disk, lambda: self.replicas - {context.me.id}
+            )
+        self._bootstrap = Bootstrap(partition, context, self._peers)
 
     @property
     def life(self) -> ProcessorLife | None:
@@ -142,6 +168,13 @@ class PartitionProcessor:
     def store(self) -> PartitionStore | None:
         """The open store, for reading; None between two lives."""
         return None if self._life is None else self._life.store
+
+    def sound_store(self) -> PartitionStore:
+        """The store, for another replica to copy. Raises RpcFailure."""
+        if self._life is None or not is_sound(self.status()):
+            text = f"the replica of partition {self._partition.id} has not caught up"
+            raise RpcFailure(RpcCode.NOT_READY, text)
+        return self._life.store
 
     def order(self, mode: RunMode) -> None:
         """Take an order of the controller. LEADER starts a campaign, unless one is running or won.
@@ -213,10 +246,10 @@ class PartitionProcessor:
         store = await self._open()
         try:
             self._life = ProcessorLife(self._partition, store, self._context, self._asked_to_lead)
-            await self._life.run()
+            await self._life.run(self._bootstrap.caught_up)
         finally:
             life, self._life = self._life, None
-            if life is not None and life.replay.status is ReplayStatus.ACTIVE:
+            if life is not None and life.replay.has_caught_up.is_set():
                 self._failures, self._problem = 0, None
             await self._close(store)
 
@@ -248,27 +281,43 @@ class PartitionProcessor:
                 await store.close()
 
     def _pause_after(self, cause: BaseException) -> float:
+        """Remember and log why a life has ended. Returns the pause before the next one."""
+        if isinstance(cause, StoreDamaged):
+            return self._pause_before_rebuild(DamagedStore(cause), str(cause))
+        if isinstance(cause, StoreAheadOfLog):
+            return self._pause_before_rebuild(cause, "it is ahead of its log")
         if isinstance(cause, TrimGapEncountered):
             cause = self._bootstrap.explain(cause)
-        elif isinstance(cause, StoreDamaged):
-            cause = DamagedStore(cause, store_path(self._partition.id))
-        parked = isinstance(cause, CannotProceed)
+        parked, is_full = isinstance(cause, CannotProceed), isinstance(cause, StoreFull)
         first = PARKED_PAUSE_S if parked else RESTART_PAUSE_S
-        is_full = isinstance(cause, StoreFull)
-        longest = FULL_PAUSE_MAX_S if is_full else PAUSE_MAX_S
-        pause = round(Backoff(first, longest).pause_s(self._failures, self._context.rng), 2)
+        pause = self._pause(first, FULL_PAUSE_MAX_S if is_full else PAUSE_MAX_S, self._failures)
         self._failures += 1
-        if parked or (self._failures > 1 and not is_full):
+        is_stuck = parked or isinstance(cause, RecordNotApplied) or self._failures > 2
+        if is_stuck and not is_full:
             self._problem = str(cause) or type(cause).__name__
+        log = logger.bind(partition=self._partition.id, retry_in_s=pause)
         if is_full and self._failures > 1:
-            logger.debug(str(cause), partition=self._partition.id, retry_in_s=pause)
+            log.debug(str(cause))
         elif parked or isinstance(cause, StoreError | TrimGapEncountered):
-            logger.warning(str(cause), partition=self._partition.id, retry_in_s=pause)
+            log.warning(str(cause))
+        elif isinstance(cause, RecordNotApplied):
+            record = {"lsn": cause.lsn, "command": cause.command, "invocation": cause.invocation}
+            log.error("processor failed", **record, exc_info=cause.__cause__)
         else:
-            logger.error(
-                "processor failed", partition=self._partition.id, retry_in_s=pause, exc_info=cause
-            )
+            log.error("processor failed", exc_info=cause)
         return pause
+
+    def _pause_before_rebuild(self, defect: DamagedStore | StoreAheadOfLog, reason: str) -> float:
+        """The pauses grow with each rebuild, because all sources may have the same damage."""
+        self._bootstrap.condemn(defect)
+        self._problem = f"its store is being rebuilt: {reason}"
+        logger.warning(
+            "partition store needs a rebuild", partition=self._partition.id, reason=reason
+        )
+        return self._pause(RESTART_PAUSE_S, PAUSE_MAX_S, self._bootstrap.rebuilds)
+
+    def _pause(self, first_s: float, longest_s: float, failures: int) -> float:
+        return round(Backoff(first_s, longest_s).pause_s(failures, self._context.rng), 2)
 
     # ------------------------------------------------------------ status
 
@@ -278,7 +327,7 @@ class PartitionProcessor:
         state = RunState.FOLLOWER if life is None else life.duty.leadership.state
         observed = None if life is None else life.duty.leadership.observed
         is_leader = state is RunState.LEADER
-        is_starting = life is None or life.replay.status is ReplayStatus.STARTING
+        is_behind = life is None or life.replay.status is not ReplayStatus.ACTIVE
         return ProcessorStatus(
             partition=self._partition.id,
             planned_mode=self._planned_mode,
@@ -295,7 +344,8 @@ class PartitionProcessor:
             archived_lsn=None
             if life is None or life.snapshots is None
             else life.snapshots.archived,
-            problem=self._problem if is_starting else None,
+            problem=self._problem if is_behind else None,
+            transfer=None if self._peers is None else self._peers.transfer,
         )
 
 

@@ -27,12 +27,13 @@ from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.errors import (
+    RecordNotApplied,
     StoreAheadOfLog,
     TrimGapEncountered,
     UnreadableRecord,
 )
 from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S, PartitionStore
-from restate_node.runtime.ports import StoreBusy
+from restate_node.runtime.ports import StoreBusy, StoreError
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
@@ -85,6 +86,7 @@ class Replay:
         """It counts over several runs, because the reader need not wait between them."""
         self.target_tail: Watch[Lsn | None] = Watch(None)
         """The tail of the log soon after the start; None until it was found."""
+        self.has_caught_up = asyncio.Event()
         self.applied_at_ms: int | None = None
 
     @property
@@ -129,6 +131,7 @@ class Replay:
             while not self._commit(transaction):
                 await asyncio.sleep(jittered(BUSY_PAUSE_S, self._context.rng))
                 began_s = clock.monotonic()
+            self._note_progress()
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
             budget.spend(clock.monotonic() - began_s)
@@ -137,6 +140,10 @@ class Replay:
             if self._full_slices >= FULL_SLICES_PER_TURN_MAX:
                 self._full_slices = 0
                 await asyncio.sleep(0)
+
+    def _note_progress(self) -> None:
+        if not self.has_caught_up.is_set() and self.status is ReplayStatus.ACTIVE:
+            self.has_caught_up.set()
 
     async def _write(self) -> None:
         """Write the store's buffer. That is the longest step, so it needs most of a turn."""
@@ -165,7 +172,12 @@ class Replay:
             if not isinstance(envelope, Envelope):
                 raise self._unreadable(Lsn(lsn), envelope)
             raise_format(partition.id, format_of_record(record), transaction)
-            effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
+            try:
+                effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
+            except (StoreError, NewerFormat):
+                raise
+            except Exception as error:
+                raise RecordNotApplied(Lsn(lsn), envelope.command, error) from error
             began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
             summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
             count += 1
@@ -206,6 +218,7 @@ class Replay:
             if self._began_at >= found.tail.lsn:
                 raise StoreAheadOfLog(self._began_at, found.tail.lsn)
             self.target_tail.set(found.tail.lsn)
+            self._note_progress()
 
     async def keep_flushed(self) -> None:
         """Flush the store repeatedly, until cancelled. Raises StoreError.

@@ -1,0 +1,136 @@
+"""Sends checkpoints of this node's partition stores to other replicas (`peers` receives them).
+
+A checkpoint consists of links, so the replica goes on meanwhile, and may even stop. The receiver
+asks for one piece at a time: that bounds the memory, and the disk slows the reads down while this
+node is busy. A checkpoint that gets no request for `IDLE_S_MAX` is deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from restate_node.fabric.router import Reply, Router
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.snapshots.taking import EXPORTS, DiskDirectory
+from restate_node.roles.worker.snapshots.transfer import ContentDigest
+from restate_node.runtime.ports import Disk, Pieces, StoreError
+from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.ids import PartitionId
+from restate_node.types.messages.checkpoints import (
+    CheckpointOpened,
+    CheckpointPiece,
+    CloseCheckpoint,
+    OpenCheckpoint,
+    ReadCheckpoint,
+)
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+
+OFFERS_MAX: Final = 16
+IDLE_S_MAX: Final = 60.0
+
+
+class Offer:
+    """One checkpoint, and how far it was read."""
+
+    def __init__(self, disk: Disk, path: str) -> None:
+        self.directory = DiskDirectory(disk, path)
+        self.unread = deque[str]()
+        self.requests = 0
+        self.is_closed = asyncio.Event()
+        self._disk = disk
+        self._file: tuple[Pieces, ContentDigest] | None = None
+        self._busy = asyncio.Lock()
+
+    async def read(self, number: int) -> CheckpointPiece:
+        """The next piece. Raises RpcFailure, StoreError."""
+        async with self._busy:
+            if number != self.requests or not self.unread:
+                raise RpcFailure(RpcCode.FORBIDDEN, f"piece {number} is not the next one")
+            self.requests += 1
+            if self._file is None:
+                self._file = self.directory.read(self.unread[0]), ContentDigest()
+            piece = await self._disk.in_thread(partial(_next_piece, *self._file))
+            if piece.sha256 is not None:
+                self._file = None
+                self.unread.popleft()
+            return piece
+
+    async def delete(self) -> None:
+        async with self._busy:
+            self.unread.clear()
+            if self._file is not None:
+                self._file[0].close()
+        with suppress(StoreError):  # The next start removes any leftovers.
+            await self.directory.clear()
+
+
+def _next_piece(pieces: Pieces, digest: ContentDigest) -> CheckpointPiece:
+    for piece in pieces:
+        digest.add(piece)
+        return CheckpointPiece(bytes(piece))
+    return CheckpointPiece(b"", digest.sha256)
+
+
+class Offers:
+    """The open checkpoints of one worker."""
+
+    def __init__(
+        self, context: WorkerContext, sound_store: Callable[[PartitionId], PartitionStore]
+    ) -> None:
+        """`sound_store` raises RpcFailure unless others may copy the store."""
+        self._context = context
+        self._sound_store = sound_store
+        self._offers: dict[int, Offer] = {}
+
+    def serve(self, router: Router) -> None:
+        router.serve(OpenCheckpoint, self._open)
+        router.serve(ReadCheckpoint, self._read)
+        router.on(CloseCheckpoint, self._close)
+
+    async def _open(self, _: Peer, request: OpenCheckpoint) -> CheckpointOpened:
+        if len(self._offers) >= OFFERS_MAX:
+            raise RpcFailure(
+                RpcCode.OVERLOADED, "too many replicas get their stores from this node"
+            )
+        store, number = self._sound_store(request.partition), self._context.rng.getrandbits(63)
+        path = f"{EXPORTS}/{request.partition}/for-peer-{number}"
+        offer = self._offers[number] = Offer(self._context.disk, path)
+        try:
+            applied = await store.export(path)
+            files = tuple((file.name, file.size_bytes) for file in offer.directory.files())
+        except StoreError as error:
+            offer.is_closed.set()
+            raise RpcFailure(RpcCode.FAILED, str(error)) from None
+        finally:
+            self._context.tasks.spawn(TaskKind.BACKGROUND, "checkpoint", self._keep(number, offer))
+        offer.unread.extend(name for name, _ in files)
+        return CheckpointOpened(number, applied, files)
+
+    async def _keep(self, number: int, offer: Offer) -> None:
+        requests = -1
+        while offer.requests > requests and not offer.is_closed.is_set():
+            requests = offer.requests
+            await wait_at_most(IDLE_S_MAX, offer.is_closed.wait())
+        del self._offers[number]
+        await offer.delete()
+
+    async def _read(self, _: Peer, request: ReadCheckpoint) -> CheckpointPiece:
+        if (offer := self._offers.get(request.checkpoint)) is None:
+            raise RpcFailure(RpcCode.FORBIDDEN, "the checkpoint is no longer kept")
+        try:
+            return await offer.read(request.number)
+        except StoreError as error:
+            offer.is_closed.set()
+            raise RpcFailure(RpcCode.FAILED, str(error)) from None
+
+    def _close(self, _: Peer, request: CloseCheckpoint, reply: Reply) -> None:
+        if (offer := self._offers.get(request.checkpoint)) is not None:
+            offer.is_closed.set()
+        reply(None)
