@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 
 PACKAGE: Final = "restate_node."
 MOVED: Final = {
+    "cluster.places": "cluster.address_round",
     "ctl.address": "ctl.client.address",
     "ctl.chain_rows": "ctl.output.chain_rows",
     "ctl.columns": "ctl.output.columns",
@@ -101,6 +102,7 @@ MOVED: Final = {
     "roles.worker.introspection": "roles.worker.queries.introspection",
     "roles.worker.invocation_lists": "roles.worker.queries.invocation_lists",
     "roles.worker.invocation_rows": "roles.worker.queries.invocation_rows",
+    "roles.worker.invoker.place": "roles.worker.invoker.destination",
     "roles.worker.large_cells": "roles.worker.queries.large_cells",
     "roles.worker.leader_work": "roles.worker.leader.work",
     "roles.worker.log": "roles.worker.replica.log",
@@ -120,9 +122,10 @@ MOVED: Final = {
     "roles.worker.timers": "roles.worker.leader.timers",
     "roles.worker.unknown_invocations": "roles.worker.leader.unknown_invocations",
     "runtime.asgi_extensions": "runtime.asgi",
+    "runtime.connection_places": "runtime.connection_slots",
+    "runtime.real.asgi": "runtime.asgi",
     "runtime.real.certificates": "runtime.real.sockets.certificates",
     "runtime.real.control_groups": "runtime.real.host.control_groups",
-    "runtime.real.asgi": "runtime.asgi",
     "runtime.real.control_plane_application": "runtime.real.control_plane.application",
     "runtime.real.control_plane_endpoints": "runtime.real.control_plane.endpoints",
     "runtime.real.control_plane_methods": "runtime.real.control_plane.handlers",

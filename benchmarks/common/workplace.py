@@ -12,8 +12,8 @@ from pathlib import Path
 
 @contextmanager
 def workplace(name: str, wanted: Path | None, *, keep: bool) -> Iterator[Path]:
-    """The absolute path of `wanted`, or of a new directory. With `keep` it stays, and people are
-    told where it is.
+    """The absolute path of `wanted`, or of a new directory. With `keep` it stays, and people learn
+    where it is.
     """
     directory = (wanted or Path(tempfile.mkdtemp(prefix=f"{name}-benchmark-"))).absolute()
     directory.mkdir(parents=True, exist_ok=True)

@@ -20,7 +20,7 @@ from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
-    RepositoryPlace,
+    RepositoryLayout,
     SnapshotRepository,
 )
 from restate_node.roles.worker.snapshots.taking import PartitionSnapshots
@@ -110,7 +110,7 @@ class FilledPartition:
 def repository_of(node: Node, objects: ObjectStore, prefix: str) -> SnapshotRepository:
     """As a node makes its own."""
     identity = RepositoryIdentity("operations-benchmark", node.cache.fingerprint, "node-1")
-    place = RepositoryPlace(prefix, 1)
+    place = RepositoryLayout(prefix, 1)
     clock, rng = node.ports.clock, node.ports.stream()
     return SnapshotRepository(objects, place, identity, clock=clock, rng=rng, tasks=node.tasks)
 

@@ -1,6 +1,6 @@
 """Finds the cluster of a starting node, or decides when to found one.
 
-    look ──▶ places.py asks all places ──▶ protocol/forming.py decides ──▶ Join, Found: node acts
+    look ──▶ address_round.py asks ──▶ protocol/forming.py decides ──▶ Join, Found: node acts
       ▲                                        │
       └──────── pause, ended by news ──────────┘ Wait
 
@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from restate_node.cluster.address_round import AddressRound
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import MetadataUnavailable
-from restate_node.cluster.places import Places
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.forming import (
@@ -78,7 +78,7 @@ class Forming:
     ) -> None:
         self.order: FoundingOrder | None = None
         self._starter = starter
-        self._places = Places(starter.configured, fabric, clock)
+        self._round = AddressRound(starter.configured, fabric, clock)
         self._cache = cache
         self._clock = clock
         self._rng = rng
@@ -99,17 +99,17 @@ class Forming:
         return 1 + len(self._known)
 
     async def look(self) -> Join | Found | Wait | WrongCluster:
-        """Ask all places, and decide. After `Found` the node MUST found the cluster."""
+        """Ask all addresses, and decide. After `Found` the node MUST found the cluster."""
         while True:
             me, started = self._introduction(), self._clock.monotonic()
             addresses = [other.who.address for other in self._known.values()]
-            places = await self._places.ask(me, addresses, self._on_met)
+            asked = await self._round.ask(me, addresses, self._on_met)
             now = self._clock.monotonic()
             if now - started > ROUND_S_MAX:
                 continue
             wish = self._starter.wish if self.order is None else Standing.ORDERED
             known = tuple(self._known.values())
-            step = decide(Look(me, wish, places, known, self._looking_since, started, now))
+            step = decide(Look(me, wish, asked, known, self._looking_since, started, now))
             if isinstance(step, Wait):
                 self._reason = step.reason
             if isinstance(step, Claim | Wait):

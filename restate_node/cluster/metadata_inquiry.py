@@ -206,9 +206,9 @@ class Candidates:
                 servers, key=lambda node: node.metadata_server_state != MetadataServerState.MEMBER
             )
         ]
-        places = [self._resolve(address) for address in (*self._learned, *self._addresses)]
+        resolved = [self._resolve(address) for address in (*self._learned, *self._addresses)]
         leader = [] if self._leader is None else [self._leader]
-        return [*leader, *self._useful(places, known), *known]
+        return [*leader, *self._useful(resolved, known), *known]
 
     def _useful(self, configured: list[Target], known: list[Target]) -> list[Target]:
         """Leave out configured members without the role if there are known metadata servers."""

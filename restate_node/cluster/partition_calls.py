@@ -121,9 +121,9 @@ class PartitionCalls:
         """Why the partition takes no new work; None if it does. A leader whose disk is full leads
         as long as no other replica can, and continues with the work that it has.
         """
-        if not (told := self._leaders.full_disks()):
+        if not (full_for_s := self._leaders.full_disks()):
             return None
-        full = {node for node, seconds in told.items() if seconds >= LEADERS_MOVE_S}
+        full = {node for node, seconds in full_for_s.items() if seconds >= LEADERS_MOVE_S}
         if not full:
             return None
         partition, leader = self._route(partition_key)
@@ -158,23 +158,23 @@ class PartitionCalls:
             if partition is None or leader is None:
                 tries.failed(_nobody(partition and partition.id))
             else:
-                place = _Round(partition.id, leader, loop.create_future())
+                round_ = _Round(partition.id, leader, loop.create_future())
                 timeout_s = next(self._rounds_s) if waits else patience.answer_s
                 message = request(partition.id)
-                self._fabric.submit(leader, message, place.answer, timeout_s=timeout_s)
-                self._rounds[place] = None
+                self._fabric.submit(leader, message, round_.answer, timeout_s=timeout_s)
+                self._rounds[round_] = None
                 try:
                     # Cancellation is safe: a late answer is ignored.
-                    reply = await place.answered
+                    reply = await round_.answered
                 finally:
-                    del self._rounds[place]
+                    del self._rounds[round_]
                 if isinstance(reply, reply_type):
                     return reply
                 failure = _failure_of(reply)
                 if once and failure.maybe_executed:
                     text = "did not confirm the change, which may have been applied"
                     raise OutcomeUnknown(f"{leader} {text}: {failure}")
-                if waits and failure.code is RpcCode.TIMEOUT and self._leads(place):
+                if waits and failure.code is RpcCode.TIMEOUT and self._leads(round_):
                     tries.heard()
                     continue
                 tries.failed(f"{leader} answered: {failure}", failure.code)
@@ -205,13 +205,13 @@ class PartitionCalls:
             await self._view_changed()
 
     def _end_orphans(self) -> None:
-        for place in self._rounds:
-            if not self._leads(place):
-                text = f"{place.leader} no longer leads partition {place.partition}"
-                place.answer(RpcFailure(RpcCode.CONNECTION_LOST, text))
+        for round_ in self._rounds:
+            if not self._leads(round_):
+                text = f"{round_.leader} no longer leads partition {round_.partition}"
+                round_.answer(RpcFailure(RpcCode.CONNECTION_LOST, text))
 
-    def _leads(self, place: _Round) -> bool:
-        return self._leader_of(place.partition) == place.leader
+    def _leads(self, round_: _Round) -> bool:
+        return self._leader_of(round_.partition) == round_.leader
 
     def _route(self, partition_key: int) -> _Route:
         """The last result is kept, because consecutive calls often have the same key."""

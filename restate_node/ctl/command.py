@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from restate_node.ctl.client.connection import Cluster
     from restate_node.ctl.output.columns import Columns
 
-PLACE = "{columns}"
+COLUMNS_MARK = "{columns}"
 """In a docstring: the names that the columns of a command have in its JSON."""
 HELP_WIDTH = 96
 
@@ -196,9 +196,9 @@ def _help_page(body: Callable[..., Any], columns: Sequence[Columns[Any]]) -> str
     if not columns:
         return page
     head, mark, shape = page.partition("JSON:\n")
-    assert shape.count(PLACE) == len(columns), f"one {PLACE} for each table: {page}"
+    assert shape.count(COLUMNS_MARK) == len(columns), f"one {COLUMNS_MARK} for each table: {page}"
     for one in columns:
-        shape = shape.replace(PLACE, one.names, 1)
+        shape = shape.replace(COLUMNS_MARK, one.names, 1)
     filled = textwrap.fill(
         " ".join(shape.split()).replace(": ", ":\N{NO-BREAK SPACE}"),
         HELP_WIDTH,

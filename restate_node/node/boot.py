@@ -167,7 +167,7 @@ async def become_member(context: BootContext) -> GenerationalNodeId:
 
 
 async def _find_and_join(context: BootContext) -> GenerationalNodeId:
-    forming, told = context.forming, ""
+    forming, logged = context.forming, ""
     while True:
         match await forming.look():
             case Found():
@@ -189,9 +189,9 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
                 pass
             case WrongCluster(reason):
                 raise BootError(reason)
-        if reason != told:
+        if reason != logged:
             logger.info("waiting for the cluster", reason=reason)
-            told = reason
+            logged = reason
         await forming.pause()
 
 

@@ -196,9 +196,9 @@ async def _serve_fabric_port(
     """Start the servers, and wait until they listen. If one fails, the node stops."""
     handlers = node_ctl(node, _bound(addresses, sockets))
     admission = security.admission(lambda: node.clock.unix_ms() / 1000)
-    places_max = max(1, open_files_max() // 16)
+    slots_max = max(1, open_files_max() // 16)
     limits = ControlPlaneOptions(
-        connections_max=min(ControlPlaneOptions().connections_max, places_max)
+        connections_max=min(ControlPlaneOptions().connections_max, slots_max)
     )
     plain = pages(node, handlers, watchdog)
     control_plane = ControlPlane(
@@ -212,7 +212,7 @@ async def _serve_fabric_port(
         addresses["fabric"],
         data_plane.accept_connection,
         control_plane.accept,
-        FrontOptions(unidentified_max=min(FrontOptions().unidentified_max, places_max)),
+        FrontOptions(unidentified_max=min(FrontOptions().unidentified_max, slots_max)),
         tls=security.nodes_port(),
     )
     tasks = [

@@ -44,7 +44,7 @@ from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
-    RepositoryPlace,
+    RepositoryLayout,
     SnapshotRepository,
 )
 from restate_node.runtime.full_disk import when_there_is_space
@@ -188,7 +188,7 @@ def _snapshot_repository(node: BareNode, clock: Clock) -> SnapshotRepository | N
     )
     return SnapshotRepository(
         objects,
-        RepositoryPlace(prefix, options.num_retained),
+        RepositoryLayout(prefix, options.num_retained),
         identity,
         clock=clock,
         rng=node.ports.stream(),

@@ -79,7 +79,7 @@ class Look:
     """The introduction that this node sent in this round."""
     wish: Standing
     """The standing that this node wants: LOOKING, CANDIDATE or ORDERED."""
-    places: Sequence[AskedAddress]
+    asked: Sequence[AskedAddress]
     known: Sequence[KnownProcess]
     looking_since: float
     """When this node began to look for its cluster."""
@@ -126,13 +126,13 @@ Verdict: TypeAlias = Join | Claim | Found | Wait | WrongCluster
 
 def decide(look: Look) -> Verdict:
     """Decide what to do after a round."""
-    answers = [place.answer for place in look.places if place.answer is not None]
+    answers = [each.answer for each in look.asked if each.answer is not None]
     members = [who for who in answers if who.standing is Standing.MEMBER]
     if members or look.me.standing is Standing.MEMBER:
         servers = [address for who in members for address in who.servers or (who.address,)]
         return Join(tuple(dict.fromkeys(servers)))
-    if look.places and all(place.is_foreign for place in look.places):
-        return WrongCluster(f"{look.places[0].address}: {look.places[0].problem}")
+    if look.asked and all(each.is_foreign for each in look.asked):
+        return WrongCluster(f"{look.asked[0].address}: {look.asked[0].problem}")
     if look.wish is Standing.LOOKING:
         return Wait(_rival(look) or _not_provisioned(look), Standing.LOOKING)
     missing = _missing(look)
@@ -167,24 +167,24 @@ def _precedence(who: Introduction) -> tuple[int, str, int]:
 
 def _missing(look: Look) -> str | None:
     """Describe a configured address that may belong to a cluster, but does not answer now."""
-    mine = [place for place in look.places if place.seed is not None and _is_me(look, place)]
+    mine = [each for each in look.asked if each.seed is not None and _is_me(look, each)]
     is_ordered = look.wish is Standing.ORDERED
     if not mine and not is_ordered:
         return _not_provisioned(look)
-    own = -1 if is_ordered else min(place.seed or 0 for place in mine)
-    for place in _silent(look):
-        if (place.seed or 0) <= own:
+    own = -1 if is_ordered else min(each.seed or 0 for each in mine)
+    for each in _silent(look):
+        if (each.seed or 0) <= own:
             return (
-                f"{place.address} may have the cluster's metadata and does not answer "
-                f"({place.problem}): start it, remove it from metadata-client.addresses, or run "
+                f"{each.address} may have the cluster's metadata and does not answer "
+                f"({each.problem}): start it, remove it from metadata-client.addresses, or run "
                 "`restatectl provision`"
             )
-        if look.now - place.silent_since < ABSENT_AFTER_S:
+        if look.now - each.silent_since < ABSENT_AFTER_S:
             return (
-                f"{place.address} does not answer yet ({place.problem}): the cluster is "
+                f"{each.address} does not answer yet ({each.problem}): the cluster is "
                 f"provisioned without it in {ABSENT_AFTER_S:.0f} s"
             )
-    is_alone = len(mine) == len(look.places) and any(place.is_name for place in mine)
+    is_alone = len(mine) == len(look.asked) and any(each.is_name for each in mine)
     if is_alone and look.now - look.looking_since < ABSENT_AFTER_S:
         return "metadata-client.addresses name only this node so far"
     return None
@@ -192,11 +192,11 @@ def _missing(look: Look) -> str | None:
 
 def _not_provisioned(look: Look) -> str:
     text = "the cluster is not provisioned yet"
-    for place in look.places:
-        if place.is_foreign:
-            return f"{text}, and {place.address} is of another cluster: {place.problem}"
-    for place in _silent(look):
-        return f"{text}, or {place.address} has its metadata and does not answer ({place.problem})"
+    for each in look.asked:
+        if each.is_foreign:
+            return f"{text}, and {each.address} is of another cluster: {each.problem}"
+    for each in _silent(look):
+        return f"{text}, or {each.address} has its metadata and does not answer ({each.problem})"
     return f"{text}: run `restatectl provision`, or set auto-provision on one node"
 
 
@@ -204,16 +204,16 @@ def _silent(look: Look) -> list[AskedAddress]:
     """Configured addresses without an answer. A name may have addresses of both IP families, while
     its nodes listen on only one. Then the other family does not count.
     """
-    configured = [place for place in look.places if place.seed is not None]
-    silent = [place for place in configured if place.answer is None and not place.is_foreign]
-    families = {(place.seed, _is_ipv6(place)) for place in configured}
-    reached = families - {(place.seed, _is_ipv6(place)) for place in silent}
-    return [place for place in silent if (place.seed, not _is_ipv6(place)) not in reached]
+    configured = [each for each in look.asked if each.seed is not None]
+    silent = [each for each in configured if each.answer is None and not each.is_foreign]
+    families = {(each.seed, _is_ipv6(each)) for each in configured}
+    reached = families - {(each.seed, _is_ipv6(each)) for each in silent}
+    return [each for each in silent if (each.seed, not _is_ipv6(each)) not in reached]
 
 
-def _is_ipv6(place: AskedAddress) -> bool:
-    return "[" in place.address
+def _is_ipv6(each: AskedAddress) -> bool:
+    return "[" in each.address
 
 
-def _is_me(look: Look, place: AskedAddress) -> bool:
-    return place.answer is not None and place.answer.process == look.me.process
+def _is_me(look: Look, each: AskedAddress) -> bool:
+    return each.answer is not None and each.answer.process == look.me.process

@@ -171,11 +171,11 @@ class _Assignment:
     def _leaves_room(self, members: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
         """Whether the places left after adding `node` are enough for the missing domains."""
         joined = [*members, node]
-        places_left = self.replication.copies - len(joined)
-        if places_left < 0:
+        copies_left = self.replication.copies - len(joined)
+        if copies_left < 0:
             return False
         return all(
-            factor - len(self._domains(joined, scope)) <= places_left
+            factor - len(self._domains(joined, scope)) <= copies_left
             for scope, factor in self.replication.factors
         )
 

@@ -81,8 +81,8 @@ def deployment_at(schema: Schema, uri: str) -> Deployment | None:
     """The deployment at an address that was registered last, or None. Others may have moved to the
     same address. The query is ignored, because it contains changing keys.
     """
-    place = uri.partition("?")[0]
-    there = [d for d in schema.deployments.values() if d.uri.partition("?")[0] == place]
+    address = uri.partition("?")[0]
+    there = [d for d in schema.deployments.values() if d.uri.partition("?")[0] == address]
     return there[-1] if there else None
 
 

@@ -57,8 +57,8 @@ def decode_answer(data: bytes) -> FunctionAnswer:
     """Decode the JSON that a function returned. Raises BadAnswer."""
     try:
         shape = msgspec.json.decode(data, type=_Answer)
-        told = shape.body or ""
-        body = b64decode(told, validate=True) if shape.is_base64_encoded else told.encode()
+        text = shape.body or ""
+        body = b64decode(text, validate=True) if shape.is_base64_encoded else text.encode()
     except (msgspec.MsgspecError, RecursionError, ValueError) as error:
         raise BadAnswer(
             f"the answer of the function is not that of a Restate SDK: {error}"

@@ -12,21 +12,21 @@ from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
 PIECES_MAX: Final = 8
-PLACE_S_MAX: Final = 0.25
-"""A piece that waits longer, for a log or a leader, gives its place to the next one."""
+SLOT_S_MAX: Final = 0.25
+"""A piece that waits longer, for a log or a leader, gives its slot to the next one."""
 
 
 class PieceWindow:
-    """Places are given in order. A node has one for clients' requests, and one for the rest."""
+    """Slots are given in order. A node has one for clients' requests, and one for the rest."""
 
     def __init__(self) -> None:
-        self._places = asyncio.Semaphore(PIECES_MAX)
+        self._slots = asyncio.Semaphore(PIECES_MAX)
 
     @asynccontextmanager
-    async def place(self) -> AsyncGenerator[None]:
+    async def slot(self) -> AsyncGenerator[None]:
         """Move one piece within this context. Cancellation-safe."""
-        await self._places.acquire()
+        await self._slots.acquire()
         with ExitStack() as held:
-            held.callback(self._places.release)
-            held.callback(asyncio.get_running_loop().call_later(PLACE_S_MAX, held.close).cancel)
+            held.callback(self._slots.release)
+            held.callback(asyncio.get_running_loop().call_later(SLOT_S_MAX, held.close).cancel)
             yield

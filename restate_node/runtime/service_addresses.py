@@ -123,7 +123,9 @@ def _ipv4_inside(number: IPv6Address) -> Iterator[IPv4Address]:
     if packed[8:12] in ISATAP or any(number in network for network in IPV4_AT_THE_END):
         yield IPv4Address(packed[-4:])
     if number in LOCAL_NAT64:
-        yield from (IPv4Address(bytes(packed[at] for at in places)) for places in IPV4_BY_PREFIX)
+        yield from (
+            IPv4Address(bytes(packed[at] for at in positions)) for positions in IPV4_BY_PREFIX
+        )
 
 
 def is_listed(host: str, entries: Iterable[str]) -> bool:

@@ -196,7 +196,7 @@ class ServiceTransport(Protocol):
     """Exchanges with services; connections are pooled below it."""
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
-        """Begin an exchange; returns when it has a place on a connection.
+        """Begin an exchange; returns when it has a slot on a connection.
 
         Raises ServiceUnreachable. The identity headers of the cluster are added here, signed over
         `head.path`. Cancellation-safe: nothing was sent then.

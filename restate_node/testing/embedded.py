@@ -260,8 +260,8 @@ class Cluster(Client):
         if self._waiting is None:
             return
         open_ones = [each for each in await self.invocations() if each.status != "completed"]
-        told = [_describe(each) for each in open_ones[:SHOWN_MAX]]
-        waiting = "; ".join(told) or "none"
+        described = [_describe(each) for each in open_ones[:SHOWN_MAX]]
+        waiting = "; ".join(described) or "none"
         self._stuck = (
             "nothing is running or due, but the test still waits; "
             f"invocations that have not ended: {waiting}"

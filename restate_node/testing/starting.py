@@ -126,8 +126,8 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
         lambda: restate.activity,
     )
     restate.begin(time, None)
-    told = [*waits.substitutions(), *sdk_clock.substitutions(time.unix_ms)]
-    with substituted(told), _logs(parts):
+    patches = [*waits.substitutions(), *sdk_clock.substitutions(time.unix_ms)]
+    with substituted(patches), _logs(parts):
         await restate.start_all()
         explaining: list[asyncio.Task[None]] = []
 

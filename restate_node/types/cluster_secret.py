@@ -35,11 +35,11 @@ class ClusterSecret:
 
     def is_operator(self, header: str, path: str, now_s: int) -> bool:
         """Whether the header was made with the secret, for this method, a short time ago."""
-        told, _, _ = header.removeprefix(f"{CALLS} ").partition(":")
-        if not (told.isascii() and told.isdigit() and len(told) < 20):
+        sent_at, _, _ = header.removeprefix(f"{CALLS} ").partition(":")
+        if not (sent_at.isascii() and sent_at.isdigit() and len(sent_at) < 20):
             return False
-        is_recent = abs(int(told) - now_s) <= CLOCKS_DIFFER_S_MAX
-        return is_recent and _are_equal(header, self.call_header(path, int(told)))
+        is_recent = abs(int(sent_at) - now_s) <= CLOCKS_DIFFER_S_MAX
+        return is_recent and _are_equal(header, self.call_header(path, int(sent_at)))
 
     def is_monitoring(self, header: str) -> bool:
         """Whether this is the token for `/metrics` and `/health`, which cannot do anything else."""

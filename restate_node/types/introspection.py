@@ -101,8 +101,8 @@ class SqlTable:
         """Rows with only these columns. Another release may know fewer of the last columns."""
         if columns is None:
             return rows
-        places = [self.names.index(name) for name in columns]
-        return [[row[at] if at < len(row) else None for at in places] for row in rows]
+        positions = [self.names.index(name) for name in columns]
+        return [[row[at] if at < len(row) else None for at in positions] for row in rows]
 
 
 PARTITION_KEY: Final = "partition_key"

@@ -202,12 +202,12 @@ class Completed(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Suspended(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The handler waits and does not run meanwhile. `told` is the number of journal entries that
-    its SDK has received. Repeatable signals among these entries do not satisfy `awaiting`.
+    """The handler waits and does not run meanwhile. `entries_read` is the number of journal entries
+    that its SDK has received. Repeatable signals among these entries do not satisfy `awaiting`.
     """
 
     awaiting: AwaitPoint
-    told: int = 0
+    entries_read: int = 0
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -275,27 +275,27 @@ class Respond(Whole, frozen=True, tag="respond"):
     not exist yet.
 
     A later invocation may have the same id, through an idempotency key or a deleted workflow. So a
-    waiting invocation sends its random seed as `life`, and only the invocation with this seed gets
-    the outcome. None matches any.
+    waiting invocation sends its random seed as `waiter_seed`, and only the invocation with this
+    seed gets the outcome. None matches any.
     """
 
     invocation: RawInvocationId
     completion: int
     kind: MessageType
     outcome: Outcome | None
-    life: int | None = None
+    waiter_seed: int | None = None
 
 
 class AttachTo(Whole, frozen=True, tag="attach"):
-    """Send the outcome to `waiter`: when the invocation has ended, or now without `wait`. `life` is
-    as in `Respond`.
+    """Send the outcome to `waiter`: when the invocation has ended, or now without `wait`.
+    `waiter_seed` is as in `Respond`.
     """
 
     invocation: RawInvocationId
     waiter: RawInvocationId
     completion: int
     wait: bool
-    life: int | None = None
+    waiter_seed: int | None = None
 
 
 class Terminate(Whole, frozen=True, tag="terminate"):

@@ -209,9 +209,9 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
     if len(shape.handlers) > HANDLERS_MAX:
         raise BadManifest(f"service {shape.name} has more than {HANDLERS_MAX} handlers")
     kind = ServiceType(shape.ty.lower())
-    untold = _kind_untold(kind, shape.handlers)
+    default_kind = _default_kind(kind, shape.handlers)
     handlers = {
-        handler.name: _build_handler(kind, untold, shape.name, handler)
+        handler.name: _build_handler(kind, default_kind, shape.name, handler)
         for handler in shape.handlers
     }
     return Service(
@@ -227,9 +227,9 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
 
 
 def _build_handler(
-    service: ServiceType, untold: TargetKind, service_name: str, shape: _Handler
+    service: ServiceType, default_kind: TargetKind, service_name: str, shape: _Handler
 ) -> Handler:
-    kind = untold if shape.ty is None else _KINDS.get((service, shape.ty))
+    kind = default_kind if shape.ty is None else _KINDS.get((service, shape.ty))
     if kind is None:
         raise BadManifest(
             f"handler {service_name}/{shape.name} is {shape.ty}, which a {service.label} cannot "
@@ -256,7 +256,7 @@ def _build_handler(
     )
 
 
-def _kind_untold(service: ServiceType, handlers: list[_Handler]) -> TargetKind:
+def _default_kind(service: ServiceType, handlers: list[_Handler]) -> TargetKind:
     """The kind of handlers without a type. In a workflow, the manifest schema makes them run
     handlers. But if another handler is declared as the run, Restate treats them as shared.
     """
@@ -266,21 +266,22 @@ def _kind_untold(service: ServiceType, handlers: list[_Handler]) -> TargetKind:
         case ServiceType.VIRTUAL_OBJECT:
             return TargetKind.OBJECT_EXCLUSIVE
         case ServiceType.WORKFLOW:
-            told = any(handler.ty == "WORKFLOW" for handler in handlers)
-            return TargetKind.WORKFLOW_SHARED if told else TargetKind.WORKFLOW_RUN
+            names_run = any(handler.ty == "WORKFLOW" for handler in handlers)
+            return TargetKind.WORKFLOW_SHARED if names_run else TargetKind.WORKFLOW_RUN
 
 
 def _input(shape: _Handler) -> InputRules:
     """Without a description, any input is accepted. Without a content type, there is no body."""
     if shape.input is None:
         return InputRules()
-    told = shape.input
-    if told.content_type is None:
-        return InputRules((Body(ContentPattern()),) if told.required else (NoBody(),))
+    declared = shape.input
+    if declared.content_type is None:
+        return InputRules((Body(ContentPattern()),) if declared.required else (NoBody(),))
     bodies = tuple(
-        Body(pattern, told.json_schema) for pattern in _patterns(shape.name, told.content_type)
+        Body(pattern, declared.json_schema)
+        for pattern in _patterns(shape.name, declared.content_type)
     )
-    return InputRules(bodies if told.required else (NoBody(), *bodies))
+    return InputRules(bodies if declared.required else (NoBody(), *bodies))
 
 
 def _patterns(handler: str, content_type: str) -> list[ContentPattern]:
@@ -302,12 +303,14 @@ def _patterns(handler: str, content_type: str) -> list[ContentPattern]:
 def _output(shape: _Handler) -> OutputRules:
     if shape.output is None:
         return OutputRules()
-    told = shape.output
-    if told.content_type is None:
+    declared = shape.output
+    if declared.content_type is None:
         return OutputRules(None)
-    if not told.content_type.isascii() or not told.content_type.isprintable():
+    if not declared.content_type.isascii() or not declared.content_type.isprintable():
         raise BadManifest(f"the handler '{shape.name}' output content-type is not valid")
-    return OutputRules(told.content_type, bool(told.set_content_type_if_empty), told.json_schema)
+    return OutputRules(
+        declared.content_type, bool(declared.set_content_type_if_empty), declared.json_schema
+    )
 
 
 def _overrides(shape: _Tuned, workflow_completion_retention_ms: int | None) -> Overrides:
@@ -332,6 +335,6 @@ def _overrides(shape: _Tuned, workflow_completion_retention_ms: int | None) -> O
     )
 
 
-def _duration_ms(told: int | None) -> int | None:
+def _duration_ms(declared: int | None) -> int | None:
     """SDKs write "unlimited" as the largest number that they have."""
-    return None if told is None else min(told, DURATION_MS_MAX)
+    return None if declared is None else min(declared, DURATION_MS_MAX)

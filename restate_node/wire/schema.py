@@ -324,7 +324,7 @@ def _build_deployment(shape: _Deployment[msgspec.Raw]) -> Deployment:
     services = [_known.value(bytes(service)) for service in shape.services]
     return Deployment(
         id=shape.id,
-        **_build_place(shape),
+        **_build_address(shape),
         additional_headers=shape.delivery_options.additional_headers,
         metadata={} if isinstance(shape.metadata, UnsetType) else shape.metadata,
         created_at_ms=shape.created_at,
@@ -335,7 +335,7 @@ def _build_deployment(shape: _Deployment[msgspec.Raw]) -> Deployment:
     )
 
 
-def _build_place(shape: _Deployment[msgspec.Raw]) -> dict[str, Any]:
+def _build_address(shape: _Deployment[msgspec.Raw]) -> dict[str, Any]:
     """How the deployment is reached."""
     http, function = shape.ty.http, shape.ty.function
     if not isinstance(http, UnsetType):
@@ -445,8 +445,8 @@ def _build_pattern(pattern: Any) -> ContentPattern:
 def _build_output(shape: _OutputRules) -> OutputRules:
     if not isinstance(shape.content_type_rule, _ContentTypeRule):
         return OutputRules(None, False, shape.json_schema)
-    told = shape.content_type_rule.set
-    return OutputRules(told.content_type, told.set_content_type_if_empty, shape.json_schema)
+    rule = shape.content_type_rule.set
+    return OutputRules(rule.content_type, rule.set_content_type_if_empty, shape.json_schema)
 
 
 def _by(noun: str, found: Mapping[str, Any], count: int) -> Mapping[str, Any]:
@@ -467,7 +467,7 @@ def _ms(duration: _Duration | str | None) -> int | None:
 def _deployment_shape(deployment: Deployment) -> _Deployment[msgspec.Raw]:
     return _Deployment(
         id=deployment.id,
-        ty=_place_shape(deployment),
+        ty=_address_shape(deployment),
         created_at=deployment.created_at_ms,
         supported_protocol_versions=_Versions(
             deployment.protocol_version_min, deployment.protocol_version_max
@@ -479,7 +479,7 @@ def _deployment_shape(deployment: Deployment) -> _Deployment[msgspec.Raw]:
     )
 
 
-def _place_shape(deployment: Deployment) -> _DeploymentType:
+def _address_shape(deployment: Deployment) -> _DeploymentType:
     if deployment.is_function:
         compression = deployment.compression.value if deployment.compression else UNSET
         function = _Lambda(deployment.uri, deployment.assume_role_arn, compression)
@@ -554,10 +554,10 @@ def _pattern_shape(pattern: ContentPattern) -> Any:
 def _output_shape(output: OutputRules) -> _OutputRules:
     if output.content_type is None:
         return _OutputRules("None", output.json_schema)
-    told = _SetContentType(
+    rule = _SetContentType(
         output.content_type, output.even_if_empty, output.json_schema is not None
     )
-    return _OutputRules(_ContentTypeRule(told), output.json_schema)
+    return _OutputRules(_ContentTypeRule(rule), output.json_schema)
 
 
 def _text(duration_ms: int | None) -> str | None:

@@ -125,9 +125,9 @@ class ValueCutter:
     def _begin(self, kind: int, flags: int, length: int, beginning: bytes) -> _Cutting | None:
         """Remove the frame up to its value, if that is large."""
         path = _PATHS[kind]
-        if (place := _place_of_value(beginning, path)) is None:
+        if (span := _span_of_value(beginning, path)) is None:
             return None
-        start, content, end = place
+        start, content, end = span
         if end > length or end - content <= INLINE_BYTES_MAX or MARK in beginning[:start]:
             return None
         field = reference = self._new_reference()
@@ -155,7 +155,7 @@ class ValueCutter:
         return taken
 
 
-def _place_of_value(beginning: bytes, path: tuple[int, ...]) -> tuple[int, int, int] | None:
+def _span_of_value(beginning: bytes, path: tuple[int, ...]) -> tuple[int, int, int] | None:
     """The start of the outer field, the start of the value, and their common end."""
     outer = next((field for field in sized_fields(beginning) if field.number == path[0]), None)
     if outer is None:

@@ -45,11 +45,11 @@ def keep_unknown(stored: Any, known: Any, edited: Any) -> Any:
 def _fields(
     stored: dict[str, Any], known: dict[str, Any], edited: dict[str, Any]
 ) -> dict[str, Any]:
-    places = _places(known.items())
+    positions = _positions(known.items())
     result: dict[str, Any] = {}
     for field, value in edited.items():
         name = _name(value)
-        former = field if name is None else places.get(name)
+        former = field if name is None else positions.get(name)
         if former in stored and former in known:
             value = keep_unknown(stored[former], known[former], value)
         result[field] = value
@@ -60,19 +60,19 @@ def _fields(
 
 
 def _items(stored: list[Any], known: list[Any], edited: list[Any]) -> list[Any]:
-    places = _places(enumerate(known))
+    positions = _positions(enumerate(known))
     result: list[Any] = []
     for value in edited:
-        former = places.get(_name(value))
+        former = positions.get(_name(value))
         kept = former is None
         result.append(value if kept else keep_unknown(stored[former], known[former], value))
     return result
 
 
-def _places(things: Iterable[tuple[Any, Any]]) -> dict[Hashable, Any]:
+def _positions(things: Iterable[tuple[Any, Any]]) -> dict[Hashable, Any]:
     """The position of each part that has a name."""
-    named = ((_name(thing), place) for place, thing in things)
-    return {name: place for name, place in named if name is not None}
+    named = ((_name(thing), position) for position, thing in things)
+    return {name: position for name, position in named if name is not None}
 
 
 def _name(thing: Any) -> Hashable:

@@ -44,9 +44,9 @@ def test_figures_stand_beside_their_floors() -> None:
         *Suspended(1000, 2.0, 90.0, 130.0, 120.0, 0.1).rows(),
         *Restarts((1.0, 3.0, 2.0), (2.0, 4.0, 3.0)).rows(),
     ]
-    told = {figure: (measured, floor) for figure, measured, floor in rows}
-    assert told["1,000 suspended: memory of a node"] == ("120 MB", "≤ 400 MB, aim 150 MB")
-    assert told["restart: first call"] == ("2.00 s", "≤ 10 s, aim 2 s")
+    reported = {figure: (measured, floor) for figure, measured, floor in rows}
+    assert reported["1,000 suspended: memory of a node"] == ("120 MB", "≤ 400 MB, aim 150 MB")
+    assert reported["restart: first call"] == ("2.00 s", "≤ 10 s, aim 2 s")
 
 
 @pytest.mark.slow

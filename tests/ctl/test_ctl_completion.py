@@ -47,14 +47,14 @@ def test_bash_reads_the_script(tmp_path: Path) -> None:
     """Goal: bash accepts the script. Method: bash loads it and prints the completion it defines."""
     script = tmp_path / "restatectl.bash"
     script.write_text(completion_script(Shell.BASH))
-    told = subprocess.run(
+    reported = subprocess.run(
         ["bash", "-c", f"source {script} && complete -p restatectl"],
         capture_output=True,
         text=True,
         timeout=60,
         check=True,
     )
-    assert "-F _restatectl_completion restatectl" in told.stdout
+    assert "-F _restatectl_completion restatectl" in reported.stdout
 
 
 def test_every_shell_has_a_script() -> None:

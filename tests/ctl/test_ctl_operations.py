@@ -268,14 +268,16 @@ def test_why_merges_what_the_nodes_remember(ctl: Ctl) -> None:
         fake.plan = operator.PlanConfigurationResponse(
             logs=[{"log_id": 0, "present": "[N1]", "reason": "no better placement exists"}]
         )
-        told = ctl("-s", fake.address, "why", "log", "0")
+        reported = ctl("-s", fake.address, "why", "log", "0")
         document = json.loads(ctl("-s", fake.address, "why", "log", "0", "--json").stdout)
         unknown = ctl("-s", fake.address, "why", "partition", "9")
-    assert told.code == 0
-    assert told.stdout.index("step 1000") < told.stdout.index("step 2000")
-    assert "It stays: no better placement exists" in told.stdout
-    assert "known: replication {node: 2}" in told.stdout and "not N3: read-only" in told.stdout
-    assert "Decisions of N2 are missing" in told.stdout
+    assert reported.code == 0
+    assert reported.stdout.index("step 1000") < reported.stdout.index("step 2000")
+    assert "It stays: no better placement exists" in reported.stdout
+    assert (
+        "known: replication {node: 2}" in reported.stdout and "not N3: read-only" in reported.stdout
+    )
+    assert "Decisions of N2 are missing" in reported.stdout
     assert [event["decision"] for event in document["events"]] == ["step 1000", "step 2000"]
     assert document["now"]["now"] == "[N1]"
     assert unknown.code == 1 and "partition 9 not found" in unknown.stderr

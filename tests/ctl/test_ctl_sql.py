@@ -110,7 +110,7 @@ def test_the_query_reaches_the_node(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out) == []
 
 
-def test_a_refusal_is_told_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_refusal_is_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: a wrong query is not asked of every node. How: a node that refuses."""
 
     def refuse(_: Any) -> list[QueryResponse]:

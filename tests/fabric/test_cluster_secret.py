@@ -59,7 +59,7 @@ class Stranger:
 
 
 @pytest.mark.parametrize("cluster", [CLUSTER, "?", ""])
-def test_a_stranger_is_told_nothing(cluster: str) -> None:
+def test_a_stranger_learns_nothing(cluster: str) -> None:
     """Goal: a stranger does not even learn the cluster's name. How: a right and a wrong guess."""
 
     async def story(world: FabricWorld) -> None:

@@ -437,7 +437,7 @@ def test_a_file_goes_before_what_the_flags_only_suggest() -> None:
 
 
 @pytest.mark.parametrize("argv", [["--nope"], ["extra"], ["--bind-port=x"], ["--bind-port"]])
-def test_a_wrong_command_line_is_told_from_a_wrong_file(argv: list[str]) -> None:
+def test_a_wrong_command_line_differs_from_a_wrong_file(argv: list[str]) -> None:
     """Goal: its exit code is the usual one. How: the kind of error that leads to it."""
     with pytest.raises(CommandLineError):
         load("", {}, *argv)

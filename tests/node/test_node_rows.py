@@ -33,7 +33,7 @@ def ask(own: OwnRows, table: str) -> msgspec.Struct | RpcFailure:
     return answer
 
 
-def test_configuration_is_told_without_its_secrets() -> None:
+def test_configuration_is_reported_without_its_secrets() -> None:
     """Goal: the rows show the effective configuration, without secrets. How: a secret key."""
     given = options(aws_secret_access_key="do not tell", aws_access_key_id="AKIA1")
     answer = ask(OwnRows(ME, given, bifrost=None, log_server=None), "config")  # type: ignore[arg-type]
@@ -76,7 +76,7 @@ class Loaded:
         return [LogletWorker(state, store=None, writer=None)]  # type: ignore[arg-type]
 
 
-def test_loglets_are_told() -> None:
+def test_loglets_are_reported() -> None:
     """Goal: an operator sees what a log server promises. How: one that is sealed; none."""
     own = OwnRows(ME, NodeOptions(), bifrost=None, log_server=Loaded())  # type: ignore[arg-type]
     answer = ask(own, "loglet_workers")

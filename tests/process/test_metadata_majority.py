@@ -112,11 +112,11 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
     shutil.rmtree(lost.data / lost.name)
     survivor.start()
 
-    def told() -> Outcome | None:
+    def answered() -> Outcome | None:
         outcome = survivor.ctl("metadata-server", "recover", "--from", "N1")
         return outcome if "nothing was changed" in outcome.err else None
 
-    outcome = eventually(told, 60, "the survivor answers", [survivor])
+    outcome = eventually(answered, 60, "the survivor answers", [survivor])
     assert outcome.code == 1 and "members N1, N2, N3" in outcome.out, outcome
     assert "nodes_config" in outcome.out and "What may be lost" in outcome.out
     done = survivor.ctl("metadata-server", "recover", "--from", "N1", "--accept-loss")
@@ -129,12 +129,12 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
 
     returning.start().wait_ready()
 
-    def told_off() -> bool:
+    def is_refused() -> bool:
         """The returning node considers itself a member until it hears from the others."""
         outcome = returning.ctl("metadata-server", "add-node", "N2")
         return outcome.code == 1 and "continued without it" in outcome.err
 
-    eventually(told_off, 60, "the former member is refused", [returning])
+    eventually(is_refused, 60, "the former member is refused", [returning])
     assert members(survivor) == {"N1"}
     fresh.start().wait_ready()
     eventually(lambda: members(survivor) == {"N1", "N4"}, 60, "a new member", nodes)

@@ -153,13 +153,13 @@ def test_spans_arrive(tmp_path: Path, scheme: str) -> None:
     with receiver.over_grpc() if scheme == "http" else receiver.over_http() as port:
         endpoint = f'tracing-endpoint = "{scheme}://{HOST}:{port}/v1/traces"'
         with started(tmp_path, endpoint, 'tracing-headers.X-Key = "a b"') as node:
-            told = call(node)[1].decode()
+            reported = call(node)[1].decode()
             eventually(lambda: len(receiver.spans) == 4, 30, "four spans", [node])
     names, ids, parents = zip(*receiver.spans, strict=True)
     steps = ("ingress", "invocation-start", "invocation-attempt", "invocation-end")
     assert names == tuple(f"{step} Watched/parent" for step in steps)
     assert parents == ("", ids[0], ids[1], ids[1])
-    assert told.split("-")[2] == ids[2] and receiver.keys == {"a b"}
+    assert reported.split("-")[2] == ids[2] and receiver.keys == {"a b"}
 
 
 @pytest.mark.parametrize("scheme", ["http", pytest.param("otlp+http+json", marks=pytest.mark.slow)])

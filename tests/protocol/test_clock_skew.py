@@ -34,8 +34,10 @@ def test_reports_follow_lasting_changes_only() -> None:
     """
     skews = ClockSkews(GossipOptions())
     drift = (0, 900, -900, 1100, 900, 1100, 3_600_000, 3_600_500, 300, -900, 0)
-    told = [skews.ahead_ms(PEER) for at, ms in enumerate(drift) if measure(skews, ms, 10.0 * at)]
-    assert told == [1095, 3_599_995, 0]
+    reported = [
+        skews.ahead_ms(PEER) for at, ms in enumerate(drift) if measure(skews, ms, 10.0 * at)
+    ]
+    assert reported == [1095, 3_599_995, 0]
 
 
 @pytest.mark.parametrize(

@@ -67,5 +67,5 @@ def test_the_oldest_member_decides(versions: tuple[str | None, ...], expected: i
     """Goal: nothing is written that a member cannot read; removed nodes do not count. Method: a
     table, through the form in which nodes exchange it.
     """
-    told = decode_nodes_configuration(encode_nodes_configuration(configuration(*versions)))
-    assert cluster_format(told) == expected
+    reported = decode_nodes_configuration(encode_nodes_configuration(configuration(*versions)))
+    assert cluster_format(reported) == expected

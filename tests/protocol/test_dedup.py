@@ -29,7 +29,7 @@ def test_rule(highest: Number | None, number: Number, expected: bool) -> None:
     assert is_new(highest, number) is expected
 
 
-def test_writers_are_told_apart() -> None:
+def test_writers_are_distinguished() -> None:
     """Goal: numbers of one writer say nothing of another. Method: one of each kind."""
     dedups = (
         SelfProposal(LeaderEpoch(2), 5),

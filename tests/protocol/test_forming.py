@@ -45,16 +45,16 @@ def foreign(number: int, seed: int) -> AskedAddress:
 def look(
     wish: Standing,
     me: Standing,
-    *places: AskedAddress,
+    *asked: AskedAddress,
     known: tuple[KnownProcess, ...] = (),
     looking_s: float = 1.0,
 ) -> Look:
     met = tuple(
-        KnownProcess(place.answer, NOW, in_person=True)
-        for place in places
-        if place.answer is not None and place.answer.process != 2
+        KnownProcess(each.answer, NOW, in_person=True)
+        for each in asked
+        if each.answer is not None and each.answer.process != 2
     )
-    return Look(who(2, me), wish, places, (*met, *known), NOW - looking_s, NOW - 0.1, NOW)
+    return Look(who(2, me), wish, asked, (*met, *known), NOW - looking_s, NOW - 0.1, NOW)
 
 
 def gone(number: int, standing: Standing, seconds_ago: float) -> KnownProcess:
@@ -132,7 +132,7 @@ TABLE: list[tuple[str, Look, Verdict | str]] = [
     ("ordered, one is down", look(ORDERED, ORDERED, down(1, 0), at(2, 1)), "not answer yet"),
     ("it was down before", look(ORDERED, ORDERED, down(1, 0, 60), at(2, 1)), Found()),
     ("only another's address", look(ORDERED, ORDERED, at(1, 0)), Found()),
-    # A node that is not in its list was told where its cluster is.
+    # A node that is not in its list has learned where its cluster is.
     ("not in the list", look(AUTO, LOOKING, at(1, 0)), "not provisioned yet"),
     (
         "not in the list, it is down",

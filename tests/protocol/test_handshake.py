@@ -107,5 +107,5 @@ def test_release_0_1_0_is_greeted_in_its_version() -> None:
     """Goal: it accepts version 1 only, and ignores what it does not know. Method: the fields of the
     greeting that it reads.
     """
-    told = msgspec.msgpack.decode(msgspec.msgpack.encode(hello(ME, 3)))
-    assert told[:6] == [1, 1, "c", 7, {"id": 1, "generation": 5}, 3]
+    reported = msgspec.msgpack.decode(msgspec.msgpack.encode(hello(ME, 3)))
+    assert reported[:6] == [1, 1, "c", 7, {"id": 1, "generation": 5}, 3]

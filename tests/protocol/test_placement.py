@@ -44,7 +44,7 @@ def life(number: int, generation: int = 1) -> GenerationalNodeId:
 
 @dataclass
 class Cluster:
-    """A cluster that obeys: it carries out plans, and its processors do as they are told."""
+    """A cluster that obeys: it carries out plans, and its processors follow their instructions."""
 
     size: int = 3
     partitions: int = 4

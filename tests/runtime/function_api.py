@@ -90,8 +90,8 @@ class FunctionApi:
         try:
             return web.json_response(await function(self.asked[-1].event))
         except Exception as error:
-            told = {"errorMessage": str(error), "errorType": type(error).__name__}
-            return web.json_response(told, headers={"x-amz-function-error": "Unhandled"})
+            reported = {"errorMessage": str(error), "errorType": type(error).__name__}
+            return web.json_response(reported, headers={"x-amz-function-error": "Unhandled"})
 
     async def assume_role(self, request: web.Request) -> web.StreamResponse:
         form = parse_qs((await request.read()).decode())

@@ -42,7 +42,7 @@ def _dense(value: Any) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("reported", "expected"),
     [
         (
             {"statusCode": 200, "headers": {"Content-Type": "a/b"}, "body": "aGk=",
@@ -62,9 +62,9 @@ def _dense(value: Any) -> bytes:
         ({"statusCode": 404}, FunctionAnswer(404, (), b"")),
     ],
 )  # fmt: skip
-def test_answers(told: Any, expected: FunctionAnswer) -> None:
+def test_answers(reported: Any, expected: FunctionAnswer) -> None:
     """Goal: whatever an SDK leaves out is nothing. How: a table."""
-    assert decode_answer(_dense(told)) == expected
+    assert decode_answer(_dense(reported)) == expected
 
 
 @pytest.mark.parametrize(

@@ -107,7 +107,7 @@ def first_failure(name: str) -> Report:
     raise AssertionError(f"{name} was not found within {SEEDS_MAX} seeds")
 
 
-def test_a_planted_bug_is_found_and_told() -> None:
+def test_a_planted_bug_is_found_and_reported() -> None:
     """Goal: the simulator has teeth, and its report helps. Method: seeds until one fails."""
     name = "skip-epoch-check"
     report = first_failure(name)

@@ -42,7 +42,7 @@ def live(
     return recorders[0].history, findings
 
 
-def test_a_node_that_ends_by_itself_is_told_and_started_again() -> None:
+def test_a_node_that_ends_by_itself_is_reported_and_started_again() -> None:
     """Goal: no silent ends. Method: ask a node to stop behind the world's back."""
     history, findings = live((), 4.0, stop_at=2.0)
     assert [event.node for event in history.of(NodeStarted)] == ["n1#1", "n1#2"]

@@ -42,7 +42,7 @@ async def test_state_of_an_object(restate: Cluster) -> None:
 
 
 @pytest.mark.restate(app=app(greeter()))
-async def test_errors_are_told(restate: Cluster) -> None:
+async def test_errors_are_reported(restate: Cluster) -> None:
     """Goal: a test says what was wrong. How: a terminal error, and targets that do not exist."""
     with pytest.raises(HandlerFailed, match="not Ada") as failed:
         await restate.call("Greeter/refuse", "Ada")

@@ -75,8 +75,8 @@ async def test_a_function(restate: Cluster) -> None:
     """
     seen = Seen()
     async with deployed(tickets(seen)) as api:
-        status, told = await rest(f"{restate.admin_url}/deployments", {"arn": ARN})
-        assert (status, told["services"][0]["name"]) == (201, "Tickets")
+        status, reported = await rest(f"{restate.admin_url}/deployments", {"arn": ARN})
+        assert (status, reported["services"][0]["name"]) == (201, "Tickets")
         reserve = f"{restate.ingress_url}/Tickets/concert/reserve"
         api.errors = [ApiError(429, "TooManyRequestsException")]
         assert await rest(reserve, 4) == (200, [7, 4])
@@ -84,16 +84,16 @@ async def test_a_function(restate: Cluster) -> None:
         paths = [asked.event["path"] for asked in api.asked]
         assert paths == ["/discover", *["/invoke/Tickets/reserve"] * (seen.count("began") + 1)]
         assert await rest(reserve, 6) == (200, [7, 10])
-        status, told = await rest(reserve, 1)
-        assert (status, told["message"]) == (409, "sold out")
-        _, told = await rest(f"{restate.admin_url}/deployments")
-        assert [deployment["arn"] for deployment in told["deployments"]] == [ARN]
+        status, reported = await rest(reserve, 1)
+        assert (status, reported["message"]) == (409, "sold out")
+        _, reported = await rest(f"{restate.admin_url}/deployments")
+        assert [deployment["arn"] for deployment in reported["deployments"]] == [ARN]
 
 
 @pytest.mark.restate(time="real")
 async def test_no_function(restate: Cluster) -> None:
     """Goal: a failed registration reports its cause. How: a function that AWS does not know."""
     async with function_api():
-        status, told = await rest(f"{restate.admin_url}/deployments", {"arn": ARN})
-        assert (status, told["restate_code"]) == (500, "META0003")
-        assert "ResourceNotFoundException" in told["message"]
+        status, reported = await rest(f"{restate.admin_url}/deployments", {"arn": ARN})
+        assert (status, reported["restate_code"]) == (500, "META0003")
+        assert "ResourceNotFoundException" in reported["message"]

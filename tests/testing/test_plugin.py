@@ -75,7 +75,7 @@ MISTAKES = """
     @pytest.mark.restate(app=greet)
     async def test_9(restate): ...
 """
-TOLD = (
+EXPECTED_LINES = (
     "*nodes=2: use one of (1, 3, 5)*",
     "*invalid options of the marker restate*size*",
     "*time='fast': use one of virtual, real*",
@@ -160,12 +160,12 @@ def test_the_cluster_of_a_finished_test_is_freed(pytester: pytest.Pytester) -> N
     outcome.assert_outcomes(passed=2)
 
 
-def test_mistakes_are_told(pytester: pytest.Pytester) -> None:
+def test_mistakes_are_reported(pytester: pytest.Pytester) -> None:
     """Goal: one line says what to change. How: wrong markers, a test that is not async, a socket
     in virtual time, a module, a service and a handler in the place of an application.
     """
     pytester.makepyfile(MISTAKES)
     outcome = pytester.runpytest_inprocess(*ALONE, "-p", "no:asyncio")
     outcome.assert_outcomes(errors=8, failed=1)
-    for line in TOLD:
+    for line in EXPECTED_LINES:
         outcome.stdout.fnmatch_lines([line])

@@ -63,6 +63,6 @@ def test_calls_with_a_delay() -> None:
         call = pb.OneWayCallCommandMessage(service_name="s", invoke_time=given)
         frame = encode_frame(MessageType.ONE_WAY_CALL_COMMAND, call.SerializeToString())
         (moved,) = FrameDecoder(1024).receive(shift.shift(frame))
-        told = pb.OneWayCallCommandMessage.FromString(moved.payload)
-        assert told.service_name == "s"
-        assert told.invoke_time == pytest.approx(expected, abs=5_000)
+        reported = pb.OneWayCallCommandMessage.FromString(moved.payload)
+        assert reported.service_name == "s"
+        assert reported.invoke_time == pytest.approx(expected, abs=5_000)

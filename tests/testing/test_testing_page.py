@@ -35,6 +35,6 @@ def test_what_the_page_shows(tmp_path: Path) -> None:
     assert list(files) == ["greeter.py", "test_greeter.py", "month.py"]
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-    told = run(tmp_path, "-m", "pytest", "-q", *ALONE)
-    assert "8 passed" in told
+    reported = run(tmp_path, "-m", "pytest", "-q", *ALONE)
+    assert "8 passed" in reported
     assert run(tmp_path, "month.py") == "A month has passed, Ada\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from collections.abc import Iterator
 
 from tests.tidy.sources import GENERATED, ROOT, everything, functions, of_package
 
@@ -11,12 +12,15 @@ DRAWERS = frozenset({"utils.py", "util.py", "helpers.py", "common.py", "misc.py"
 UNFINISHED = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X|Not" r"ImplementedError)\b")
 ONE_MACHINE = re.compile(r"/(wo" r"rk|ro" r"ot|ho" r"me|tm" r"p)/|\b(pk" r"ill|kill" r"all)\b")
 WAY_OUT = re.compile(r"\btime\.sl" r"eep\(|pytest\.(mark\.)?(sk" r"ip|xf" r"ail)\b")
-NO_ACTOR = re.compile(r"\b([Ww]ho" r"ever|(?<!-)[Nn]o" r"body|is to" r"ld|for e" r"ver)\b")
+NO_ACTOR = re.compile(r"\b([Ww]ho" r"ever|(?<!-)[Nn]o" r"body|for e" r"ver)\b")
+VAGUE = re.compile(r"(?i)(?<![a-z])(un)?to" r"ld(?![a-z])")
+PLACE = re.compile(r"(?<![A-Za-z])(places?|PLACES?)(?![A-Za-z])|Places?(?![a-z])")
+OTHER_MEANING = re.compile(r"\bli" r"fe: int\b|\bis_for" r"gotten\b")
 TEXTS = ("*.py", "*.md", "*.toml", "*.proto", "Makefile")
 SKIPPED = frozenset({".venv", ".git", "node_modules", "build", "dist", "cluster-data"})
 
 
-def places(pattern: re.Pattern[str]) -> list[str]:
+def occurrences(pattern: re.Pattern[str]) -> list[str]:
     """Where the pattern occurs in what people wrote."""
     return [
         f"{path.relative_to(ROOT)}:{number}"
@@ -30,17 +34,17 @@ def places(pattern: re.Pattern[str]) -> list[str]:
 
 def test_nothing_is_left_to_do() -> None:
     """Goal: missing is honest, half done is not. How: look for the words in every text."""
-    assert places(UNFINISHED) == []
+    assert occurrences(UNFINISHED) == []
 
 
 def test_nothing_belongs_to_one_machine() -> None:
     """Goal: the tree works anywhere. How: look for absolute paths, and for killing by name."""
-    assert places(ONE_MACHINE) == []
+    assert occurrences(ONE_MACHINE) == []
 
 
 def test_no_test_waits_or_gives_up() -> None:
     """Goal: tests are quick and count. How: look for blocking sleeps and skipped tests."""
-    files = [place.partition(":")[0] for place in places(WAY_OUT) if place.startswith("tests/")]
+    files = [at.partition(":")[0] for at in occurrences(WAY_OUT) if at.startswith("tests/")]
     assert files == ["tests/page/conftest.py"]  # without a browser, and never in CI
 
 
@@ -48,7 +52,46 @@ def test_sentences_name_the_actor() -> None:
     """Goal: plain technical English. How: search for words that hide who acts, instead of naming
     the caller, the leader, the log server.
     """
-    assert places(NO_ACTOR) == []
+    assert occurrences(NO_ACTOR) == []
+
+
+def test_no_word_stands_for_anything() -> None:
+    """Goal: a name says what its value is. How: search for the past of "tell", which fits a header,
+    a count and an answer alike.
+    """
+    assert occurrences(VAGUE) == []
+
+
+def test_place_is_only_a_verb() -> None:
+    """Goal: to place is to choose nodes. A thing is a slot, a position, an address or a
+    destination. How: in the package, only functions and `CannotPlace` have the word in their names.
+    """
+    nouns = {
+        f"{source.path} {name}"
+        for source in of_package()
+        for name in _names_of_things(source.tree)
+        if PLACE.search(name) and name != "CannotPlace"
+    }
+    assert nouns == set()
+
+
+def test_a_life_is_no_number_and_forgotten_is_no_state() -> None:
+    """Goal: a life is one run of something, and what is forgotten is gone. How: no field or
+    argument `life` is an integer, and nothing that still exists can be asked if it is forgotten.
+    """
+    assert occurrences(OTHER_MEANING) == []
+
+
+def _names_of_things(tree: ast.AST) -> Iterator[str]:
+    """The names of classes, arguments, and of variables and attributes that get a value."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.ClassDef(name) | ast.arg(name) | ast.Name(name, ast.Store()):
+                yield name
+            case ast.Attribute(_, name, ast.Store()):
+                yield name
+            case _:
+                pass
 
 
 def test_no_drawers_for_anything() -> None:

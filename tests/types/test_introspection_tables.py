@@ -47,7 +47,7 @@ def captured(part: int) -> dict[str, list[str]]:
     return found
 
 
-def told(table: SqlTable) -> list[str]:
+def described(table: SqlTable) -> list[str]:
     def name(kind: ColumnType) -> str:
         text = NAMES[kind]
         if not table.is_wide:
@@ -62,12 +62,12 @@ def told(table: SqlTable) -> list[str]:
 
 def test_users_tables_are_those_of_restate() -> None:
     """Goal: clients find every column, in place and of its type. How: against a capture."""
-    assert {table.name: told(table) for table in USER_TABLES} == captured(0)
+    assert {table.name: described(table) for table in USER_TABLES} == captured(0)
 
 
 def test_cluster_tables_are_those_of_restate() -> None:
     """Goal: the same for operators."""
-    assert {table.name: told(table) for table in CLUSTER_TABLES} == captured(1)
+    assert {table.name: described(table) for table in CLUSTER_TABLES} == captured(1)
 
 
 def test_every_table_of_partitions_can_be_narrowed() -> None:

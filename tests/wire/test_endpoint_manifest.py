@@ -141,8 +141,8 @@ def test_handlers_of_workflows(types: list[str | None], kinds: list[TargetKind])
     handlers. Method: a workflow with two handlers, neither called run.
     """
     first, second = types
-    told = service({"name": "h", "ty": first}, {"name": "i", "ty": second}, ty="WORKFLOW")
-    (known,) = parse(manifest(told)).services
+    declared = service({"name": "h", "ty": first}, {"name": "i", "ty": second}, ty="WORKFLOW")
+    (known,) = parse(manifest(declared)).services
     assert [handler.kind for handler in known.handlers.values()] == kinds
 
 
@@ -258,10 +258,10 @@ def test_bytes_that_are_no_json() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("declared", "expected"),
     [({"lambdaCompression": "zstd"}, Compression.ZSTD), ({"lambdaCompression": None}, None),
      ({"lambdaCompression": "later"}, None), ({}, None)],
 )  # fmt: skip
-def test_compression(told: dict[str, Any], expected: Compression | None) -> None:
+def test_compression(declared: dict[str, Any], expected: Compression | None) -> None:
     """Goal: large requests are compressed if the SDK supports it. How: an offer, an unknown one."""
-    assert parse(manifest(service({"name": "h"}), **told)).compression is expected
+    assert parse(manifest(service({"name": "h"}), **declared)).compression is expected

@@ -128,22 +128,22 @@ def changed(**fields: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    "told",
+    "declared",
     [
         {"arn": ARN, "assume_role_arn": None},
         {"arn": ARN, "assume_role_arn": "arn:aws:iam::1:role/x"},
         {"arn": ARN, "assume_role_arn": None, "compression": "Zstd"},
     ],
 )
-def test_functions(told: dict[str, Any]) -> None:
+def test_functions(declared: dict[str, Any]) -> None:
     """Goal: functions on AWS Lambda, as Restate 1.7.12 writes them, are read and written."""
-    shape = changed(ty={"Lambda": told})
+    shape = changed(ty={"Lambda": declared})
     schema = decode_schema(encode_shape(shape))
     (deployment,) = schema.deployments.values()
     assert deployment.is_function and deployment.uri == ARN
     assert deployment.mode is ProtocolMode.REQUEST_RESPONSE
-    assert deployment.assume_role_arn == told["assume_role_arn"]
-    assert deployment.compression is (Compression.ZSTD if "compression" in told else None)
+    assert deployment.assume_role_arn == declared["assume_role_arn"]
+    assert deployment.compression is (Compression.ZSTD if "compression" in declared else None)
     assert decode_any(encode_schema(schema)) == shape
 
 

@@ -15,7 +15,7 @@ from restate_node.ctl.id_ranges import checked_ids, known_ids, unknown_text
 from restate_node.ctl.output.chain_rows import (
     LOGS,
     SEGMENTS,
-    Place,
+    LogSegment,
     provider_document,
     provider_lines,
 )
@@ -132,9 +132,9 @@ def list_report(logs: Logs) -> Report:
     return Report(_document(logs, LOGS.documents(newest)), (*header(logs), LOGS.table(newest)))
 
 
-def newest_segments(logs: Logs) -> list[Place]:
+def newest_segments(logs: Logs) -> list[LogSegment]:
     """The last segment of each log."""
-    return [Place(log, chain, chain.tail) for log, chain in sorted(logs.chains.items())]
+    return [LogSegment(log, chain, chain.tail) for log, chain in sorted(logs.chains.items())]
 
 
 def header(logs: Logs) -> tuple[str, ...]:
@@ -184,7 +184,7 @@ def describe_report(
     described: list[Json] = []
     for log in ids:
         chain = logs.chains[log]
-        shown = [Place(log, chain, segment) for segment in window.of(chain.segments)]
+        shown = [LogSegment(log, chain, segment) for segment in window.of(chain.segments)]
         blocks += ["", f"Log Id: {log} (v{logs.version})"]
         if trim_points is not None:
             blocks.append(f"Trim Point LSN: {trim_points[log]}")

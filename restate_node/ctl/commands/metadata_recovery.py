@@ -87,13 +87,13 @@ async def recover(
        "keys": [{{columns}}]}
     """
     wanted = parse_node(member)
-    link, told = await _find(session.cluster, wanted)
+    link, preview = await _find(session.cluster, wanted)
     copies = [
         MetadataCopy(kind=int(kind), encoded=blob)
         for kind, blob in (await session.cluster.newest_copies()).items()
     ]
-    if accept_loss and (force or not told.HasField("refusal")):
-        session.show(*_told(told))
+    if accept_loss and (force or not preview.HasField("refusal")):
+        session.show(*_blocks(preview))
     request = RecoverMetadataRequest(accept_loss=accept_loss, force=force, copies=copies)
     try:
         response = await session.cluster.call(link, OperatorSvc.RecoverMetadata, request)
@@ -117,12 +117,14 @@ async def _find(cluster: Cluster, wanted: PlainNodeId) -> tuple[Link, RecoverMet
     failures: list[CallFailed] = []
     for link in dict.fromkeys(links):
         try:
-            told = await cluster.call(link, OperatorSvc.RecoverMetadata, RecoverMetadataRequest())
+            preview = await cluster.call(
+                link, OperatorSvc.RecoverMetadata, RecoverMetadataRequest()
+            )
         except CallFailed as failure:
             failures.append(failure)
             continue
-        if told.node_id == wanted:
-            return link, told
+        if preview.node_id == wanted:
+            return link, preview
     name = plain_text(wanted)
     raise CtlError(
         failures_text(
@@ -141,10 +143,10 @@ def recovery_report(response: RecoverMetadataResponse, accept_loss: bool) -> Rep
     problem = NOT_DONE
     if response.HasField("refusal"):
         problem = f"refused: {response.refusal}" + (" (--force overrides)" if accept_loss else "")
-    return Report(_document(response), tuple(_told(response)), (problem,))
+    return Report(_document(response), tuple(_blocks(response)), (problem,))
 
 
-def _told(response: RecoverMetadataResponse) -> list[Block]:
+def _blocks(response: RecoverMetadataResponse) -> list[Block]:
     """The state of the member, and what a recovery may lose."""
     name = plain_text(PlainNodeId(response.node_id))
     undecided = response.last_index - response.committed

@@ -68,14 +68,14 @@ class Processor:
 
     def key(self, sort: Sort) -> tuple[int, ...]:
         """The sort key of its row."""
-        place = (self.node.id, self.node.generation)
+        node_order = (self.node.id, self.node.generation)
         match sort:
             case Sort.PARTITION:
-                return (self.partition, *place)
+                return (self.partition, *node_order)
             case Sort.NODE:
-                return (*place, self.partition)
+                return (*node_order, self.partition)
             case Sort.ACTIVE:
-                return (not self.leads, self.partition, *place)
+                return (not self.leads, self.partition, *node_order)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.pb.cluster_ctrl_pb2 import SyncEpochMetadataRequest
 from restate_node.wire.pb.methods import ClusterCtrlSvc
 
-NOT_TOLD = "The controller could not be told; it looks by itself within seconds."
+NOT_NOTIFIED = "The controller could not be notified; it looks by itself within seconds."
 
 UNPLACED = "MISSING"
 
@@ -96,5 +96,5 @@ async def tell_controller(session: Session, partitions: Sequence[PartitionId]) -
     try:
         await session.cluster.ask_admin(ClusterCtrlSvc.SyncEpochMetadata, request)
     except CtlError:
-        return [NOT_TOLD]
+        return [NOT_NOTIFIED]
     return []

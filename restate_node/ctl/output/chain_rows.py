@@ -31,7 +31,7 @@ _KINDS = {"replicated": "Replicated", "local": "Local", "in-memory": "InMemory",
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class LogSegment:
     """A segment in the chain of its log."""
 
     log: LogId
@@ -83,7 +83,7 @@ def _names(nodes: Iterable[PlainNodeId]) -> list[str]:
     return [plain_text(node) for node in sorted(nodes)]
 
 
-_SEGMENT: tuple[Column[Place], ...] = (
+_SEGMENT: tuple[Column[LogSegment], ...] = (
     Column("", "index", "segment.index"),
     Column("FROM-LSN", "from_lsn", "segment.base_lsn"),
     Column("", "created_at", "created"),
@@ -93,7 +93,7 @@ _SEGMENT: tuple[Column[Place], ...] = (
     Column("SEQUENCER", "sequencer", via("params.sequencer", str)),
     Column("NODESET", "nodeset", via("params.nodeset", _names), bracketed),
 )
-LOGS = Columns[Place](
+LOGS = Columns[LogSegment](
     Column("L-ID", "id", "log"),
     Column("", "segments", lambda row: len(row.chain.segments)),
     *_SEGMENT,
@@ -101,7 +101,7 @@ LOGS = Columns[Place](
 )
 
 
-SEGMENTS = Columns[Place](
+SEGMENTS = Columns[LogSegment](
     Column("  IDX", "", "index_cell"),
     *_SEGMENT,
     Column("CREATED-AT", "", "created_cell"),

@@ -85,7 +85,7 @@ class _Sources:
         """All keys, with the values that won."""
         return {**self.file, **self.variables, **self.flags}
 
-    def place(self, key: str) -> str:
+    def origin(self, key: str) -> str:
         """Where the value that won was written."""
         if key in self.flags:
             return f"flag --{key}"
@@ -203,7 +203,7 @@ def _value(about: Setting, key: str, raw: Any, optional: bool, sources: _Sources
     is_secret = key in secrets(NodeOptions())
     if is_secret and raw == HIDDEN:
         raise ConfigError(
-            f"{sources.place(key)}: {key} = {HIDDEN}: --dump-config has hidden this value: "
+            f"{sources.origin(key)}: {key} = {HIDDEN}: --dump-config has hidden this value: "
             "write it here, set its variable, or dump with --show-secrets"
         )
     try:
@@ -213,7 +213,7 @@ def _value(about: Setting, key: str, raw: Any, optional: bool, sources: _Sources
         if is_secret:
             shown = HIDDEN
         kind = CommandLineError if key in sources.flags else ConfigError
-        raise kind(f"{sources.place(key)}: {key} = {shown}: {error}") from None
+        raise kind(f"{sources.origin(key)}: {key} = {shown}: {error}") from None
 
 
 # ---------------------------------------------------------------- what operators should know
@@ -222,8 +222,8 @@ def _value(about: Setting, key: str, raw: Any, optional: bool, sources: _Sources
 def _unknown(sources: _Sources) -> Iterator[str]:
     for key in sources.written():
         if key not in known_keys() and not restate_keys.is_known(key):
-            place = f" ({sources.names[key]})" if key in sources.names else ""
-            yield f"unknown configuration key '{key}'{place}{suggestion(key)}"
+            origin = f" ({sources.names[key]})" if key in sources.names else ""
+            yield f"unknown configuration key '{key}'{origin}{suggestion(key)}"
 
 
 def _missed(sources: _Sources) -> Iterator[str]:

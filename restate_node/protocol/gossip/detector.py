@@ -147,10 +147,10 @@ class FailureDetector:
         sender.hear(gossip.sender, at, now, direct=not gossip.lonely)
         self._note_disk(gossip.sender.node.id, gossip.disk_is_full, now)
         touched = [sender]
-        for told in gossip.nodes:
-            peer = self._peers.get(told.node.id)
+        for beat in gossip.nodes:
+            peer = self._peers.get(beat.node.id)
             if peer is not None:
-                peer.hear(told, at, now, direct=False)
+                peer.hear(beat, at, now, direct=False)
                 touched.append(peer)
         effects = self._judge(touched, now)
         if gossip.leaderships and self._leaders.merge(gossip.leaderships):
@@ -175,9 +175,9 @@ class FailureDetector:
         if not self._peers:
             return effects
         gossip = self._gossip(now, unix_ms, self._leaderships_of_tick())
-        told = self._peers_to_tell()
-        if told:
-            effects.append(Send(told, gossip))
+        receivers = self._peers_to_tell()
+        if receivers:
+            effects.append(Send(receivers, gossip))
         asked = self._peers_to_ask(self._time.at(now))
         if asked:
             effects.append(Ask(asked, gossip))
@@ -248,28 +248,28 @@ class FailureDetector:
             self._me = Beat(me.node, me.instance_ts, me.beat + 1, me.phase)
 
     def _gossip(self, now: float, unix_ms: int, leaderships: tuple[Leadership, ...]) -> Gossip:
-        told = tuple(peer.told() for peer in self._peers.values() if peer.beat)
+        beats = tuple(peer.as_beat() for peer in self._peers.values() if peer.beat)
         is_full = self._me.node.id in self._full_since
-        return Gossip(self._me, unix_ms, self.is_lonely(now), told, leaderships, is_full)
+        return Gossip(self._me, unix_ms, self.is_lonely(now), beats, leaderships, is_full)
 
     def _leaderships_of_tick(self) -> tuple[Leadership, ...]:
         news = self._leaders.take_news()
         if self._ticks % self._options.extras_exchange_frequency:
             return news
-        told = {leadership.partition for leadership in news}
+        in_news = {leadership.partition for leadership in news}
         stretch = self._leaders.take_stretch()
-        return news + tuple(entry for entry in stretch if entry.partition not in told)
+        return news + tuple(entry for entry in stretch if entry.partition not in in_news)
 
     def _peers_up(self) -> list[PlainNodeId]:
         return [node for node, peer in self._peers.items() if peer.state is not NodeLiveness.DEAD]
 
     def _peers_to_tell(self) -> list[PlainNodeId]:
         up = self._peers_up()
-        told = self._rng.sample(up, min(self._options.peers_per_tick, len(up)))
+        receivers = self._rng.sample(up, min(self._options.peers_per_tick, len(up)))
         if len(up) < len(self._peers) and self._ticks % PROBE_DEAD_EVERY_TICKS == 0:
             dead = [node for node, peer in self._peers.items() if peer.state is NodeLiveness.DEAD]
-            told.append(self._rng.choice(dead))
-        return told
+            receivers.append(self._rng.choice(dead))
+        return receivers
 
     def _peers_to_ask(self, at: float) -> list[PlainNodeId]:
         doubted_after_s = self._rules.dead_after_s / 2
@@ -294,5 +294,5 @@ def _own_state(phase: Phase) -> NodeLiveness:
             return NodeLiveness.FAILING_OVER
 
 
-def _is_older_life(told: Beat, known: PeerRecord) -> bool:
-    return (told.node.generation, told.instance_ts) < (known.node.generation, known.instance_ts)
+def _is_older_life(heard: Beat, known: PeerRecord) -> bool:
+    return (heard.node.generation, heard.instance_ts) < (known.node.generation, known.instance_ts)

@@ -37,10 +37,10 @@ class LeaderTable:
         """All leaderships that are known now."""
         return dict(self._by_partition)
 
-    def merge(self, told: Iterable[Leadership]) -> bool:
+    def merge(self, heard: Iterable[Leadership]) -> bool:
         """Adopt the newer entries. Returns whether there were any."""
         changed = False
-        for leadership in told:
+        for leadership in heard:
             known = self._by_partition.get(leadership.partition)
             if known is None and len(self._by_partition) >= PARTITIONS_KNOWN_MAX:
                 continue

@@ -103,15 +103,15 @@ class PeerRecord:
         if node.generation > self.node.generation:
             self._begin(node, 0, at)
 
-    def hear(self, told: Beat, at: float, now: float, *, direct: bool) -> None:
+    def hear(self, heard: Beat, at: float, now: float, *, direct: bool) -> None:
         """Merge a beat; `direct` if it came from the node itself and proves that it lives."""
-        life = (told.node.generation, told.instance_ts)
+        life = (heard.node.generation, heard.instance_ts)
         known = (self.node.generation, self.instance_ts)
         if life < known:
             return
         if life > known:
-            self._begin(told.node, told.instance_ts, at)
-        risen = told.beat > self.beat and self.beat > 0
+            self._begin(heard.node, heard.instance_ts, at)
+        risen = heard.beat > self.beat and self.beat > 0
         if risen or (direct and not self.is_heard):
             if self.heard_at is None:
                 self._known_since = at
@@ -119,8 +119,8 @@ class PeerRecord:
                 self._pause_s = at - self.heard_at
             self.heard_at = at
             self.seen_at = now
-        self.beat = max(self.beat, told.beat)
-        self.phase = max(self.phase, told.phase)
+        self.beat = max(self.beat, heard.beat)
+        self.phase = max(self.phase, heard.phase)
 
     def forgive(self, not_before: float) -> None:
         """Ignore silence before that time, as this node was stalled. A dead peer stays dead."""
@@ -165,6 +165,6 @@ class PeerRecord:
         self._relapsed, self._probation_until = False, None
         return True
 
-    def told(self) -> Beat:
+    def as_beat(self) -> Beat:
         """The beat of this peer, to pass on to other nodes."""
         return Beat(self.node, self.instance_ts, self.beat, self.phase)

@@ -35,7 +35,9 @@ def open_step(
     """The first step among the entries that is awaited and has no result: neither there nor in
     `ended`, the completion ids of steps that this attempt has ended.
     """
-    awaited = {told.number for told in notifications(point) if isinstance(told, CompletionId)}
+    awaited = {
+        identity.number for identity in notifications(point) if isinstance(identity, CompletionId)
+    }
     if not awaited:
         return None
     steps: dict[int, Step] = {}

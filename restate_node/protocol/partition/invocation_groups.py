@@ -40,7 +40,7 @@ _OF_KEY: Final = INDEX + b"\x04"
 PARTITION_KEY_BYTES: Final = 8
 _GROUP_NUMBER: Final = struct.Struct(">I")
 _TIME: Final = struct.Struct(">Q")
-_PLACE: Final = struct.Struct(">IQ")
+_GROUP_AND_TIME: Final = struct.Struct(">IQ")
 _TIME_MAX: Final = (1 << 64) - 1
 
 
@@ -59,7 +59,7 @@ class Traits(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The group is an `InvokedGroup`."""
 
 
-class Place(msgspec.Struct, frozen=True, gc=False):
+class IndexEntry(msgspec.Struct, frozen=True, gc=False):
     """The position of an invocation in the index."""
 
     traits: Traits
@@ -81,15 +81,15 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
     first_change_ms: int = 0
     last_change_ms: int = 0
 
-    def with_member(self, place: Place) -> Group:
+    def with_member(self, entry: IndexEntry) -> Group:
         """The group with one more member."""
-        created_at_ms, modified_at_ms = place.created_at_ms, place.modified_at_ms
-        times = created_at_ms, created_at_ms, place.lasted_ms, modified_at_ms, modified_at_ms
+        created_at_ms, modified_at_ms = entry.created_at_ms, entry.modified_at_ms
+        times = created_at_ms, created_at_ms, entry.lasted_ms, modified_at_ms, modified_at_ms
         if self.size:
             times = (
                 min(self.oldest_ms, created_at_ms),
                 max(self.newest_ms, created_at_ms),
-                max(self.longest_ms, place.lasted_ms),
+                max(self.longest_ms, entry.lasted_ms),
                 min(self.first_change_ms, modified_at_ms),
                 max(self.last_change_ms, modified_at_ms),
             )
@@ -103,30 +103,32 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
 class InvokedGroup(Group, frozen=True):
     """A group that is kept in memory and has no rows."""
 
-    places: Mapping[RawInvocationId, Place] = {}
+    entries: Mapping[RawInvocationId, IndexEntry] = {}
 
     @staticmethod
-    def of(places: Mapping[RawInvocationId, Place]) -> InvokedGroup:
+    def of(entries: Mapping[RawInvocationId, IndexEntry]) -> InvokedGroup:
         """The group of these invocations. There must be at least one."""
-        created = [place.created_at_ms for place in places.values()]
-        changed = [place.modified_at_ms for place in places.values()]
+        created = [entry.created_at_ms for entry in entries.values()]
+        changed = [entry.modified_at_ms for entry in entries.values()]
         times = min(created), max(created), 0, min(changed), max(changed)
-        return InvokedGroup(-1, len(places), *times, places)
+        return InvokedGroup(-1, len(entries), *times, entries)
 
 
-def place_of(invocation: RawInvocationId, row: bytes) -> Place | None:
-    """The place of an invocation; None if lists must hide it. Raises CorruptTable, NewerFormat."""
+def index_entry_of(invocation: RawInvocationId, row: bytes) -> IndexEntry | None:
+    """The index entry of an invocation; None if lists must hide it. Raises CorruptTable,
+    NewerFormat.
+    """
     record = decode_invocation(invocation, row)
-    if record.is_forgotten:
+    if record.is_hidden:
         return None
     has_failed, lasted_ms, target = False, 0, record.target
     if record.stage is Stage.COMPLETED:
         has_failed = isinstance(record.outcome, Failure)
         lasted_ms = (record.completed_at_ms or 0) - record.created_at_ms
     deployment = None if record.pinned is None else record.pinned.deployment
-    place = target.kind, target.service, target.handler, deployment, target.scope is not None
-    traits = Traits(record.stage, has_failed, *place)
-    return Place(traits, record.created_at_ms, record.modified_at_ms, lasted_ms)
+    called = target.kind, target.service, target.handler, deployment, target.scope is not None
+    traits = Traits(record.stage, has_failed, *called)
+    return IndexEntry(traits, record.created_at_ms, record.modified_at_ms, lasted_ms)
 
 
 class Period(NamedTuple):
@@ -148,7 +150,7 @@ class IndexReader(TableReader, Protocol):
 
 
 class Member(NamedTuple):
-    """An invocation at its place in a group; members compare by time."""
+    """An invocation at its position in a group; members compare by time."""
 
     at_ms: int
     invocation: RawInvocationId
@@ -177,8 +179,8 @@ class Order(NamedTuple):
 
     def turn(self, member: Member) -> int:
         """The sort key of a member: lower values come first."""
-        place = member.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(member.invocation, "big")
-        return -place if self.newest_first else place
+        rank = member.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(member.invocation, "big")
+        return -rank if self.newest_first else rank
 
     def first_turn(self, group: Group) -> int:
         """A lower bound of the sort keys of the group's members."""
@@ -246,16 +248,16 @@ def _walk_invoked(
     group: InvokedGroup, order: Order, period: Period, after: Member | None
 ) -> Iterator[Member]:
     if order.by_creation:
-        found = sorted((place.created_at_ms, one) for one, place in group.places.items())
+        found = sorted((entry.created_at_ms, one) for one, entry in group.entries.items())
     else:
-        found = sorted((place.modified_at_ms, one) for one, place in group.places.items())
+        found = sorted((entry.modified_at_ms, one) for one, entry in group.entries.items())
     start, end = bisect_left(found, (period.from_ms,)), bisect_left(found, (period.before_ms,))
     if after is not None and order.newest_first:
         end = min(end, bisect_left(found, after))
     elif after is not None:
         start = max(start, bisect_left(found, (after.at_ms, after.invocation + b"\x00")))
-    places = range(end - 1, start - 1, -1) if order.newest_first else range(start, end)
-    return (Member(*found[at]) for at in places)
+    positions = range(end - 1, start - 1, -1) if order.newest_first else range(start, end)
+    return (Member(*found[at]) for at in positions)
 
 
 def one_of_each_key(
@@ -277,13 +279,13 @@ def one_of_each_key(
         start = successor(prefix + invocation[:alike_bytes])
 
 
-def member_keys(group: Group, place: Place, invocation: bytes) -> list[bytes]:
+def member_keys(group: Group, entry: IndexEntry, invocation: bytes) -> list[bytes]:
     """The keys of a member's rows."""
     keys = [
-        _MEMBER[True] + _PLACE.pack(group.number, place.created_at_ms) + invocation,
-        _MEMBER[False] + _PLACE.pack(group.number, place.modified_at_ms) + invocation,
+        _MEMBER[True] + _GROUP_AND_TIME.pack(group.number, entry.created_at_ms) + invocation,
+        _MEMBER[False] + _GROUP_AND_TIME.pack(group.number, entry.modified_at_ms) + invocation,
     ]
-    if place.traits.stage is Stage.COMPLETED and place.traits.kind.is_keyed:
+    if entry.traits.stage is Stage.COMPLETED and entry.traits.kind.is_keyed:
         keys.append(_OF_KEY + _GROUP_NUMBER.pack(group.number) + invocation)
     return keys
 

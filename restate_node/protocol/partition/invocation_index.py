@@ -35,10 +35,10 @@ import msgspec
 
 from restate_node.protocol.partition.invocation_groups import (
     Group,
-    Place,
+    IndexEntry,
     Traits,
+    index_entry_of,
     member_keys,
-    place_of,
 )
 from restate_node.protocol.partition.invocation_table import INVOCATION, running, stage_of
 from restate_node.protocol.partition.invoked_now import InvokedNow
@@ -189,8 +189,8 @@ class InvocationIndex:
         if is_in_memory and was_in_memory:
             return
         row = None if was_in_memory else before(key)
-        old = _place(key, row) if self._unread is None or self._has_rows(key, row) else None
-        new = None if is_in_memory else _place(key, after)
+        old = _entry_of(key, row) if self._unread is None or self._has_rows(key, row) else None
+        new = None if is_in_memory else _entry_of(key, after)
         if old == new:
             return
         if old is not None:
@@ -206,12 +206,12 @@ class InvocationIndex:
 
     def _has_rows(self, key: bytes, row: bytes | None) -> bool:
         """False for a running invocation that was in memory before the store was opened."""
-        place = _place(key, row)
-        if place is None or place.traits.stage is not Stage.INVOKED:
-            return place is not None
-        if (group := self._stored.get(place.traits)) is None:
+        entry = _entry_of(key, row)
+        if entry is None or entry.traits.stage is not Stage.INVOKED:
+            return entry is not None
+        if (group := self._stored.get(entry.traits)) is None:
             return False
-        member = member_keys(group, place, key[KIND_BYTES:])[0]
+        member = member_keys(group, entry, key[KIND_BYTES:])[0]
         return bool(self._tables.scan(member, member + b"\x00", rows_max=1))
 
     def _group(self, change: Change, traits: Traits) -> Group:
@@ -233,9 +233,9 @@ def _nothing(_: bytes) -> None:
     """A row that is not in the index yet replaces nothing."""
 
 
-def _place(key: bytes, row: bytes | None) -> Place | None:
-    """The place of an invocation. None if it has no rows in the index."""
-    return None if row is None else place_of(RawInvocationId(key[KIND_BYTES:]), row)
+def _entry_of(key: bytes, row: bytes | None) -> IndexEntry | None:
+    """The index entry of an invocation. None if it has no rows in the index."""
+    return None if row is None else index_entry_of(RawInvocationId(key[KIND_BYTES:]), row)
 
 
 # ---------------------------------------------------------------- rows

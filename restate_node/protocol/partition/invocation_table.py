@@ -43,7 +43,7 @@ class Waiter(msgspec.Struct, frozen=True, array_like=True):
     completion: int
     is_call: bool = False
     """It called with the idempotency key of this one, instead of attaching to it."""
-    life: int | None = None
+    waiter_seed: int | None = None
     """As in `wal.Respond`."""
 
 
@@ -75,11 +75,11 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     events: int = 0
     pinned: Pinned | None = None
     awaiting: AwaitPoint | None = None
-    """What it waits for while it is suspended, and `told` as in `wal.Suspended`."""
+    """What it waits for while it is suspended, and `entries_read` as in `wal.Suspended`."""
     outcome: Outcome | None = None
     """From its Output entry on; final once the stage is COMPLETED."""
     waiters: tuple[Waiter, ...] = ()
-    told: int = 0
+    entries_read: int = 0
     limit_key: str | None = None
     """Only with a scope in the target (`types.execution.scopes`). Since format 2."""
     trace: InvocationTrace | None = None
@@ -90,7 +90,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
         return msgspec.structs.replace(self, **changes)
 
     @property
-    def is_forgotten(self) -> bool:
+    def is_hidden(self) -> bool:
         """The invocation has ended and has no retention. Its record is kept for a while only for
         its submitter, which may have lost the answer and ask again. All others must not see it.
         """
@@ -103,11 +103,11 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
     def stands_for(self, random_seed: int) -> bool:
         """Whether a submission with its id and that seed means this invocation, not a new one."""
-        return random_seed == self.random_seed or not self.is_forgotten
+        return random_seed == self.random_seed or not self.is_hidden
 
     @property
     def expires_at_ms(self) -> int | None:
-        """When its outcome is forgotten; None before it has ended."""
+        """When its outcome expires; None before it has ended."""
         if self.completed_at_ms is None:
             return None
         return self.completed_at_ms + self.retention.outcome_ms
@@ -125,15 +125,15 @@ _beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
 
 
 def read_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
-    """None: there never was such an invocation, or it is forgotten."""
+    """None: there never was such an invocation, or it was deleted. It may be hidden."""
     raw = tables.get(INVOCATION + invocation)
     return None if raw is None else decode_invocation(invocation, raw)
 
 
 def find_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
-    """Like `read_invocation`, but without invocations that are kept only for their submitters."""
+    """Like `read_invocation`, but None for a hidden invocation."""
     record = read_invocation(tables, invocation)
-    return None if record is None or record.is_forgotten else record
+    return None if record is None or record.is_hidden else record
 
 
 def write_invocation(invocation: RawInvocationId, record: InvocationRecord | None) -> Mutation:

@@ -13,7 +13,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.invocation_groups import InvokedGroup, Place, Traits, place_of
+from restate_node.protocol.partition.invocation_groups import (
+    IndexEntry,
+    InvokedGroup,
+    Traits,
+    index_entry_of,
+)
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.types.execution.invocations import RawInvocationId
 
@@ -26,9 +31,9 @@ class InvokedNow:
 
     def __init__(self) -> None:
         self._unread: dict[bytes, bytes] = {}
-        self._read: dict[bytes, Place] = {}
+        self._read: dict[bytes, IndexEntry] = {}
         """The invocations whose rows were decoded."""
-        self._groups: dict[Traits, dict[RawInvocationId, Place]] = {}
+        self._groups: dict[Traits, dict[RawInvocationId, IndexEntry]] = {}
         """The same invocations, by group."""
 
     def __contains__(self, key: bytes) -> bool:
@@ -39,11 +44,11 @@ class InvokedNow:
 
     def note(self, key: bytes, row: bytes | None) -> None:
         """Record the row of a running invocation, or None if it no longer runs."""
-        if (place := self._read.pop(key, None)) is not None:
-            group = self._groups[place.traits]
+        if (entry := self._read.pop(key, None)) is not None:
+            group = self._groups[entry.traits]
             del group[_invocation(key)]
             if not group:
-                del self._groups[place.traits]
+                del self._groups[entry.traits]
         if row is None:
             self._unread.pop(key, None)
             return
@@ -55,17 +60,17 @@ class InvokedNow:
         """All groups that have members."""
         self._read_all()
         return {
-            replace(traits, is_in_memory=True): InvokedGroup.of(places)
-            for traits, places in self._groups.items()
+            replace(traits, is_in_memory=True): InvokedGroup.of(entries)
+            for traits, entries in self._groups.items()
         }
 
     def _read_all(self) -> None:
         for key, row in self._unread.items():
             invocation = _invocation(key)
-            place = place_of(invocation, row)
-            assert place is not None, "what is invoked is not forgotten"
-            self._read[key] = place
-            self._groups.setdefault(place.traits, {})[invocation] = place
+            entry = index_entry_of(invocation, row)
+            assert entry is not None, "what is invoked is not hidden"
+            self._read[key] = entry
+            self._groups.setdefault(entry.traits, {})[invocation] = entry
         self._unread.clear()
 
 

@@ -36,7 +36,7 @@ _COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
 
 
 class JournalRow(msgspec.Struct, frozen=True, gc=False):
-    """An entry, its place, and when it was added."""
+    """An entry, its index, and when it was added."""
 
     index: int
     entry: Entry
@@ -57,7 +57,7 @@ _event_decoder = msgspec.msgpack.Decoder(EventRecord)
 
 
 def write_entry(invocation: RawInvocationId, index: int, entry: Entry, at_ms: int) -> Mutation:
-    """Put an entry at its place."""
+    """Put an entry at its index."""
     value = _HEAD.pack(entry.kind, at_ms) + entry.payload
     return Mutation(_entry_key(invocation, index), value)
 
@@ -143,7 +143,7 @@ def without_entries(invocation: RawInvocationId, length: int) -> list[Mutation]:
 
 def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:
     """Decode a row from a scan. Raises CorruptTable."""
-    invocation, index = place_of_entry(key)
+    invocation, index = split_entry_key(key)
     return invocation, _row(invocation, index, value)
 
 
@@ -152,7 +152,7 @@ def time_and_size(key: bytes, value: bytes) -> tuple[int, int]:
     return decode_entry(key, value[: _HEAD.size])[1].at_ms, len(value) - _HEAD.size
 
 
-def place_of_entry(key: bytes) -> tuple[RawInvocationId, int]:
+def split_entry_key(key: bytes) -> tuple[RawInvocationId, int]:
     """The invocation and the index in the key of an entry. Raises CorruptTable."""
     start = len(ENTRY)
     if len(key) != start + RAW_ID_BYTES + _INDEX.size:

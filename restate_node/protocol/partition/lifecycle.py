@@ -214,7 +214,7 @@ def notify(
     elif record.stage is Stage.SUSPENDED:
         assert record.awaiting is not None, "a suspended invocation waits for something"
         arrived = machine.codec.notification_id(entry)
-        known = arrivals(machine.rows, machine.codec, invocation, record.told)
+        known = arrivals(machine.rows, machine.codec, invocation, record.entries_read)
         if wakes(record.awaiting, arrived, known):
             record = run(machine, invocation, record)
     return record
@@ -237,15 +237,15 @@ def add_notification(
 
 
 def arrivals(
-    rows: TableReader, codec: JournalCodec, invocation: RawInvocationId, told: int
+    rows: TableReader, codec: JournalCodec, invocation: RawInvocationId, entries_read: int
 ) -> Known:
-    """Looks up notifications in the journal. `told` is the number of entries that the SDK has read:
-    repeatable signals among them count as consumed.
+    """Looks up notifications in the journal. `entries_read` is the number of entries that the SDK
+    has read: repeatable signals among them count as consumed.
     """
 
     def known(identity: NotificationId) -> Arrival:
         index = read_notification(rows, invocation, identity)
-        if index is None or (is_repeatable(identity) and index < told):
+        if index is None or (is_repeatable(identity) and index < entries_read):
             return Arrival.PENDING
         entry = read_entry(rows, invocation, index)
         assert entry is not None, "a notification that is indexed is in the journal"
@@ -271,7 +271,7 @@ def complete(
         kind = MessageType.ATTACH_INVOCATION_COMPLETION
         if waiter.is_call:
             kind = MessageType.CALL_COMPLETION
-        respond(machine, waiter.invocation, waiter.completion, kind, outcome, waiter.life)
+        respond(machine, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
     ended = _keep(machine, invocation, record, outcome)
     expires = ended.expires_at_ms
     assert expires is not None, "it has just ended"
@@ -295,9 +295,9 @@ def _keep(
         inbox_number=None,
         waiters=(),
     )
-    if ended.is_forgotten and record.target.scope:
+    if ended.is_hidden and record.target.scope:
         machine.flow.move(invocation, None)
-    if ended.is_forgotten and record.has_begun:
+    if ended.is_hidden and record.has_begun:
         _clear_workflow(machine, invocation, record)
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
     if not kept_ms and record.origin is Origin.INGRESS:
@@ -349,7 +349,7 @@ def tell(machine: Machine, caller: Caller | None, outcome: Outcome) -> None:
     """Complete the Call of a waiting caller."""
     if caller is not None and caller.completion is not None:
         kind = MessageType.CALL_COMPLETION
-        respond(machine, caller.invocation, caller.completion, kind, outcome, caller.life)
+        respond(machine, caller.invocation, caller.completion, kind, outcome, caller.waiter_seed)
 
 
 def respond(
@@ -358,10 +358,12 @@ def respond(
     completion: int,
     kind: MessageType,
     outcome: Outcome | None,
-    life: int | None,
+    waiter_seed: int | None,
 ) -> None:
     """Send a completion to another invocation."""
-    machine.send(partition_key_of_id(waiter), Respond(waiter, completion, kind, outcome, life))
+    machine.send(
+        partition_key_of_id(waiter), Respond(waiter, completion, kind, outcome, waiter_seed)
+    )
 
 
 def forget(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
@@ -371,7 +373,7 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     machine.put(write_invocation(invocation, None))
     delete_journal(machine, invocation, record)
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
-    if not record.is_forgotten:
+    if not record.is_hidden:
         _clear_workflow(machine, invocation, record)
         if record.target.scope:
             machine.flow.move(invocation, None)

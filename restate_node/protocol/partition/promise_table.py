@@ -20,11 +20,11 @@ PROMISE: Final = b"pr"
 
 
 class PromiseWaiter(msgspec.Struct, frozen=True, array_like=True):
-    """An invocation of the same workflow, and its completion id; `life` as in `wal.Respond`."""
+    """An invocation of the same workflow, and its completion; `waiter_seed` as in `wal.Respond`."""
 
     invocation: RawInvocationId
     completion: int
-    life: int | None = None
+    waiter_seed: int | None = None
 
 
 class PromiseRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -7,8 +7,8 @@
     sp  Counter/k  8 ─▶ patch ◀─┘
 
 A state patch has a row of its own because it may be large, and inboxes are read often. A release
-that does not know such patches finds no invocation at that place, and stops instead of dropping the
-patch.
+that does not know such patches finds no invocation at that position, and stops instead of dropping
+the patch.
 """
 
 from __future__ import annotations
@@ -71,30 +71,30 @@ def write_lock(owner: StateOwner, holder: RawInvocationId | None) -> Mutation:
 
 def write_inbox(owner: StateOwner, number: int, invocation: RawInvocationId | None) -> Mutation:
     """Add an invocation to the inbox, or clear the position with None."""
-    return Mutation(_place(INBOX, owner, number), invocation)
+    return Mutation(_key(INBOX, owner, number), invocation)
 
 
 def write_patch(owner: StateOwner, number: int, patch: StatePatch) -> tuple[Mutation, Mutation]:
     """Add a state patch to the inbox."""
     return (
-        Mutation(_place(INBOX, owner, number), _NO_INVOCATION),
-        Mutation(_place(STATE_PATCH, owner, number), _encode(patch)),
+        Mutation(_key(INBOX, owner, number), _NO_INVOCATION),
+        Mutation(_key(STATE_PATCH, owner, number), _encode(patch)),
     )
 
 
 def without_patch(owner: StateOwner, number: int) -> tuple[Mutation, Mutation]:
     """Remove a state patch from the inbox."""
     return (
-        Mutation(_place(INBOX, owner, number), None),
-        Mutation(_place(STATE_PATCH, owner, number), None),
+        Mutation(_key(INBOX, owner, number), None),
+        Mutation(_key(STATE_PATCH, owner, number), None),
     )
 
 
 def read_patch(tables: TableReader, owner: StateOwner, number: int) -> StatePatch:
-    """The patch at a place that has no invocation. Raises CorruptTable."""
-    raw = tables.get(_place(STATE_PATCH, owner, number))
+    """The patch at a position that has no invocation. Raises CorruptTable."""
+    raw = tables.get(_key(STATE_PATCH, owner, number))
     if raw is None:
-        raise CorruptTable(f"no state patch at place {number} of {owner.service}/{owner.key}")
+        raise CorruptTable(f"no state patch at position {number} of {owner.service}/{owner.key}")
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:
@@ -104,7 +104,7 @@ def read_patch(tables: TableReader, owner: StateOwner, number: int) -> StatePatc
 def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> Waiting | None:
     """The first entry of the inbox after that number."""
     end = successor(owner_prefix(INBOX, owner))
-    for key, value in tables.scan(_place(INBOX, owner, after + 1), end, rows_max=1):
+    for key, value in tables.scan(_key(INBOX, owner, after + 1), end, rows_max=1):
         return decode_waiting(key, value)
     return None
 
@@ -118,5 +118,5 @@ def decode_waiting(key: bytes, value: bytes) -> Waiting:
     return Waiting(owner, _NUMBER.unpack_from(key, position)[0], invocation)
 
 
-def _place(kind: bytes, owner: StateOwner, number: int) -> bytes:
+def _key(kind: bytes, owner: StateOwner, number: int) -> bytes:
     return owner_prefix(kind, owner) + _NUMBER.pack(number)

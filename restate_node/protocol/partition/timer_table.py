@@ -24,7 +24,7 @@ TIMER: Final = b"ti"
 
 _HEAD: Final = struct.Struct(">QB")
 _NUMBER: Final = struct.Struct(">I")
-_LIFE: Final = struct.Struct(">Q")
+_WAITER_SEED: Final = struct.Struct(">Q")
 _TIME_MAX: Final = (1 << 63) - 1
 
 
@@ -49,13 +49,13 @@ class TimerKind(IntEnum):
 
 
 class Timer(msgspec.Struct, frozen=True, gc=False):
-    """An action and its time. `life` (see `wal.Respond`) is the value of the row."""
+    """An action and its time. `waiter_seed` (see `wal.Respond`) is the value of the row."""
 
     at_ms: int
     kind: TimerKind
     invocation: RawInvocationId
     number: int = 0
-    life: int | None = None
+    waiter_seed: int | None = None
 
     @property
     def key(self) -> bytes:
@@ -68,7 +68,10 @@ class Timer(msgspec.Struct, frozen=True, gc=False):
 
 def write_timer(timer: Timer) -> Mutation:
     """Set a timer."""
-    return Mutation(TIMER + timer.key, b"" if timer.life is None else _LIFE.pack(timer.life))
+    return Mutation(
+        TIMER + timer.key,
+        b"" if timer.waiter_seed is None else _WAITER_SEED.pack(timer.waiter_seed),
+    )
 
 
 def without_timer(key: bytes) -> Mutation:
@@ -93,7 +96,9 @@ def _timer(key: bytes, value: bytes) -> Timer:
     try:
         at_ms, kind = _HEAD.unpack_from(key)
         number = _NUMBER.unpack_from(key, stop)[0]
-        life = _LIFE.unpack(value)[0] if value else None
-        return Timer(at_ms, TimerKind(kind), RawInvocationId(key[_HEAD.size : stop]), number, life)
+        waiter_seed = _WAITER_SEED.unpack(value)[0] if value else None
+        return Timer(
+            at_ms, TimerKind(kind), RawInvocationId(key[_HEAD.size : stop]), number, waiter_seed
+        )
     except (struct.error, ValueError):
         raise CorruptTable(f"malformed timer {key.hex()}") from None

@@ -186,7 +186,7 @@ class Ingress:
         """Send a large result while it is read. Raises TimeoutError, Unanswered."""
         await memory.hold(PIECE_BYTES_MAX)
         for number in range(result.pieces):
-            async with self._memory.pieces.place():
+            async with self._memory.pieces.slot():
                 piece = await self._client.read_result(invocation, result, number)
             more = number + 1 < result.pieces
             async with asyncio.timeout(PIECE_TIMEOUT_S):
@@ -231,14 +231,14 @@ class Ingress:
                 invocation = self._invocation(wanted, argument, request)
             else:
                 invocation = await self._read_invocation(wanted, request, receive, memory)
-            called, told = invocation.id, id_header(invocation.id)
+            called, id_field = invocation.id, id_header(invocation.id)
             if path.send:
-                submitted = await self._waiting.wait(self._client.send(invocation), told)
-                return _send_answer(submitted, told)
+                submitted = await self._waiting.wait(self._client.send(invocation), id_field)
+                return _send_answer(submitted, id_field)
             calling = self._client.call(invocation, memory)
             del invocation  # A large argument leaves the memory while its handler runs.
-            submitted = await self._waiting.wait(calling, told, receive)
-            return _call_answer(called, submitted, wanted.handler, told)
+            submitted = await self._waiting.wait(calling, id_field, receive)
+            return _call_answer(called, submitted, wanted.handler, id_field)
         finally:
             memory.clear()
 
@@ -305,22 +305,22 @@ class Ingress:
         self, path: InvocationPath, receive: Receive, memory: Share
     ) -> IngressResponse:
         invocation = self._invocation_of(path.invocation)
-        told = id_header(invocation)
+        id_field = id_header(invocation)
         wait = path.wanted is RequestedInfo.OUTCOME
         attaching = self._client.fetch(invocation, memory, wait=wait)
-        attached = await self._waiting.wait(attaching, told, receive)
+        attached = await self._waiting.wait(attaching, id_field, receive)
         if path.wanted is RequestedInfo.STATUS and attached.status is not AttachStatus.NOT_FOUND:
-            return status_answer(attached, (told,))
+            return status_answer(attached, (id_field,))
         match attached.status:
             case AttachStatus.NOT_FOUND:
-                return _unknown(told, wait)
+                return _unknown(id_field, wait)
             case AttachStatus.NOT_READY:
                 raise Refused(470, NOT_YET)
             case AttachStatus.ENDED:
                 assert attached.outcome is not None, "an ended invocation has an outcome"
-                headers: Headers = (told,)
+                headers: Headers = (id_field,)
                 if attached.expires_at_ms is not None:
-                    headers = (told, expiry_header(attached.expires_at_ms))
+                    headers = (id_field, expiry_header(attached.expires_at_ms))
                 answer = _outcome_answer(attached.outcome, self._output_of(path, attached), headers)
                 return answer.with_result(invocation, attached.large)
             case _:
@@ -434,32 +434,32 @@ def _unknown_service(schema: Schema, service: str) -> Refused:
     return Refused(404, text)
 
 
-def _unknown(told: tuple[bytes, bytes], wait: bool) -> IngressResponse:
+def _unknown(id_field: tuple[bytes, bytes], wait: bool) -> IngressResponse:
     if wait:
-        return failure_answer(NOT_FOUND, (told,))
+        return failure_answer(NOT_FOUND, (id_field,))
     raise Refused(404, "invocation not found")
 
 
-def _send_answer(submitted: Submitted, told: tuple[bytes, bytes]) -> IngressResponse:
-    content = {"invocationId": told[1].decode()}
+def _send_answer(submitted: Submitted, id_field: tuple[bytes, bytes]) -> IngressResponse:
+    content = {"invocationId": id_field[1].decode()}
     if submitted.start_at_ms is not None:
         content["executionTime"] = moment_text(submitted.start_at_ms)
     content["status"] = "Accepted" if submitted.is_new else "PreviouslyAccepted"
-    return json_answer(202, content, (told,))
+    return json_answer(202, content, (id_field,))
 
 
 def _call_answer(
     called: RawInvocationId,
     submitted: Submitted,
     handler: ResolvedHandler,
-    told: tuple[bytes, bytes],
+    id_field: tuple[bytes, bytes],
 ) -> IngressResponse:
     if not submitted.is_new and handler.kind.is_workflow_run:
-        return failure_answer(WORKFLOW_ALREADY_INVOKED, (told,))
+        return failure_answer(WORKFLOW_ALREADY_INVOKED, (id_field,))
     assert submitted.outcome is not None, "a leader answered a waiting call without outcome"
-    headers: Headers = (told,)
+    headers: Headers = (id_field,)
     if not submitted.is_new and submitted.expires_at_ms is not None:
-        headers = (told, expiry_header(submitted.expires_at_ms))
+        headers = (id_field, expiry_header(submitted.expires_at_ms))
     answer = _outcome_answer(submitted.outcome, handler.output, headers)
     return answer.with_result(called, submitted.large)
 

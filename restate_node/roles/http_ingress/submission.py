@@ -175,7 +175,7 @@ class InvocationClient:
         while read:
             for start in range(0, len(read), PIECE_BYTES):
                 piece = Piece(reference, number, read[start : start + PIECE_BYTES])
-                async with self._window.place():
+                async with self._window.slot():
                     await self._send_piece(invocation, piece)
                 number += 1
             read = await rest.read(INLINE_BYTES_MAX)

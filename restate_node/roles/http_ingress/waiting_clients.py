@@ -41,9 +41,12 @@ class WaitingClients:
             task.cancel()
 
     async def wait(
-        self, request: Awaitable[_Answer], told: tuple[bytes, bytes], receive: Receive | None = None
+        self,
+        request: Awaitable[_Answer],
+        id_field: tuple[bytes, bytes],
+        receive: Receive | None = None,
     ) -> _Answer:
-        """The leader's answer. Raises Refused with the header `told`, and with `receive` also
+        """The leader's answer. Raises Refused with the header `id_field`, and with `receive` also
         ClientLeft.
         """
         task = asyncio.current_task(self._loop)
@@ -57,7 +60,7 @@ class WaitingClients:
         try:
             return await request
         except Unanswered as unanswered:
-            raise _unconfirmed(unanswered, told) from None
+            raise _unconfirmed(unanswered, id_field) from None
         except asyncio.CancelledError:
             if (listener := self._listeners[task]) is not None and listener.done():
                 task.uncancel()
@@ -67,7 +70,7 @@ class WaitingClients:
                 "id in x-restate-id, or repeat the request with the same idempotency key or "
                 "workflow key"
             )
-            raise Refused(503, text, (told, _RETRY_SOON)) from None
+            raise Refused(503, text, (id_field, _RETRY_SOON)) from None
         finally:
             self._recent.pop(task, None)
             if (listener := self._listeners.pop(task)) is not None:

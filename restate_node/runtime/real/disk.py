@@ -93,14 +93,14 @@ class RealDisk:
 
     async def reserve(self, path: str, size_bytes: int) -> None:
         """Write a file of this size, on a thread. Raises StoreError, StoreFull."""
-        place = self._place(path)
+        local = self._local_path(path)
 
         def work() -> None:
             try:
-                with place.open("wb") as file:
+                with local.open("wb") as file:
                     _allocate(file, size_bytes)
             except OSError:
-                place.unlink(missing_ok=True)
+                local.unlink(missing_ok=True)
                 raise
 
         with _mapped_errors(f"reserve {size_bytes} bytes"):
@@ -108,11 +108,11 @@ class RealDisk:
 
     def open_store(self, path: str, options: StoreOptions) -> RocksStore:
         """Open or create a store; blocks for a few fsyncs. Raises StoreError, StoreLocked."""
-        place = self._place(path)
+        local = self._local_path(path)
         with _mapped_errors(f"open store {path}"):
-            make_directory(place)
+            make_directory(local)
         store = self._stores[path] = RocksStore(
-            place, options, self.memory, self._place, self.courtesy.synced
+            local, options, self.memory, self._local_path, self.courtesy.synced
         )
         return store
 
@@ -122,14 +122,14 @@ class RealDisk:
 
     def exists(self, path: str) -> bool:
         """Whether the file or directory exists."""
-        return self._place(path).exists()
+        return self._local_path(path).exists()
 
     def read_file(self, path: str) -> bytes | None:
         """The content of a file, or None if it does not exist. Raises StoreError."""
-        place = self._place(path)
+        local = self._local_path(path)
         with _mapped_errors(f"read {path}"):
             try:
-                return place.read_bytes()
+                return local.read_bytes()
             except FileNotFoundError:
                 return None
 
@@ -137,25 +137,25 @@ class RealDisk:
         """Replace a file atomically and durably. Blocks for two fsyncs. Raises StoreError,
         StoreFull.
         """
-        place = self._place(path)
-        beside = place.with_name(f".{place.name}.new")
+        local = self._local_path(path)
+        beside = local.with_name(f".{local.name}.new")
         with _mapped_errors(f"write {path}"):
-            make_directory(place.parent)
+            make_directory(local.parent)
             _write_durably(beside, content)
-            beside.replace(place)
-            sync_directory(place.parent)
+            beside.replace(local)
+            sync_directory(local.parent)
 
     def remove_tree(self, path: str) -> None:
         """Remove a file, or a directory with its content, durably. It need not exist."""
-        place = self._place(path)
+        local = self._local_path(path)
         with _mapped_errors(f"remove {path}"):
-            if place.is_dir() and not place.is_symlink():
-                shutil.rmtree(place)
-            elif place.exists() or place.is_symlink():
-                place.unlink()
+            if local.is_dir() and not local.is_symlink():
+                shutil.rmtree(local)
+            elif local.exists() or local.is_symlink():
+                local.unlink()
             else:
                 return
-            sync_directory(place.parent)
+            sync_directory(local.parent)
 
     async def discard(self, path: str) -> None:
         """`remove_tree` on a thread, because each large file takes milliseconds. If cancelled, it
@@ -165,16 +165,16 @@ class RealDisk:
 
     def list_files(self, path: str) -> list[FileEntry]:
         """The files directly in a directory, by name. Raises StoreError."""
-        place = self._place(path)
+        local = self._local_path(path)
         with _mapped_errors(f"list {path}"):
-            if not place.is_dir():
+            if not local.is_dir():
                 return []
-            files = sorted(file for file in place.iterdir() if file.is_file())
+            files = sorted(file for file in local.iterdir() if file.is_file())
             return [FileEntry(file.name, file.stat().st_size) for file in files]
 
     def rename(self, source: str, target: str) -> None:
         """Move a file or directory atomically and durably. Raises StoreError."""
-        old, new = self._place(source), self._place(target)
+        old, new = self._local_path(source), self._local_path(target)
         if new.exists():
             raise StoreError(f"rename {source}: something is at {target}: remove it first")
         with _mapped_errors(f"rename {source} to {target}"):
@@ -189,7 +189,7 @@ class RealDisk:
         return self._pieces(path)
 
     def _pieces(self, path: str) -> Pieces:
-        with _mapped_errors(f"read {path}"), self._place(path).open("rb", buffering=0) as file:
+        with _mapped_errors(f"read {path}"), self._local_path(path).open("rb", buffering=0) as file:
             # One buffer for all pieces: fresh memory for each costs as much as copying it.
             buffer = memoryview(bytearray(FILE_PIECE_BYTES_MAX))
             while size_bytes := file.readinto(buffer):
@@ -202,8 +202,8 @@ class RealDisk:
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:
         """Write a temporary file, sync and rename it, on threads. Raises StoreError, StoreFull."""
-        place = self._place(path)
-        beside = place.with_name(f".{place.name}.new")
+        local = self._local_path(path)
+        beside = local.with_name(f".{local.name}.new")
         doing = f"write {path}"
         self.courtesy.observe()
         with _mapped_errors(doing):
@@ -220,12 +220,12 @@ class RealDisk:
                 with _mapped_errors(f"sync {path}"):
                     await finish_in_thread(lambda: _sync_file(file))
             with _mapped_errors(doing):
-                await finish_in_thread(lambda: _install(beside, place))
+                await finish_in_thread(lambda: _install(beside, local))
         except BaseException:
             await finish_in_thread(lambda: beside.unlink(missing_ok=True))
             raise
 
-    def _place(self, path: str) -> Path:
+    def _local_path(self, path: str) -> Path:
         relative = PurePosixPath(path)
         if relative.is_absolute() or ".." in relative.parts or not relative.parts:
             raise ValueError(f"path {path!r} does not lead into the data directory")
@@ -246,13 +246,13 @@ def _allocate(file: BinaryIO, size_bytes: int) -> None:
         file.write(bytes(min(FILE_PIECE_BYTES_MAX, size_bytes - start)))
 
 
-def _install(beside: Path, place: Path) -> None:
-    beside.replace(place)
-    sync_directory(place.parent)
+def _install(beside: Path, local: Path) -> None:
+    beside.replace(local)
+    sync_directory(local.parent)
 
 
-def _write_durably(place: Path, content: bytes) -> None:
-    with place.open("wb") as file:
+def _write_durably(local: Path, content: bytes) -> None:
+    with local.open("wb") as file:
         file.write(content)
         _sync_file(file)
 

@@ -34,10 +34,10 @@ def write_piece(descriptor: int, piece: Piece) -> None:
 
 def make_directory(directory: Path) -> None:
     """Create the directory and its parents, each durable in the directory above it."""
-    missing = [place for place in (directory, *directory.parents) if not place.exists()]
-    for place in reversed(missing):
-        place.mkdir(exist_ok=True)
-        sync_directory(place.parent)
+    missing = [folder for folder in (directory, *directory.parents) if not folder.exists()]
+    for folder in reversed(missing):
+        folder.mkdir(exist_ok=True)
+        sync_directory(folder.parent)
 
 
 def sync_directory(directory: Path) -> None:

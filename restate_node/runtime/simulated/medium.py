@@ -164,8 +164,8 @@ class SimMedium:
             return None
         path, family, rows = self._randomness.choice(filled)
         first = self._randomness.randrange(len(rows))
-        places = (rows.key_at((first + place) % len(rows)) for place in range(len(rows)))
-        key = next((key for key in places if may(key, rows.get(key) or b"")), None)
+        keys = (rows.key_at((first + step) % len(rows)) for step in range(len(rows)))
+        key = next((key for key in keys if may(key, rows.get(key) or b"")), None)
         if key is None:
             return None
         self.trace(f"flips a bit of {path} {family} {key.hex()}")

@@ -18,7 +18,7 @@ import structlog
 
 from restate_node.runtime.simulated.hosts import current_incarnation
 
-LEVELS_TOLD: Final = ("info", "warning", "error", "critical", "exception")
+LEVELS_PASSED_ON: Final = ("info", "warning", "error", "critical", "exception")
 
 Fields = MutableMapping[str, Any]
 Listener = Callable[[str, str, str], None]
@@ -44,7 +44,7 @@ class NodeLogs:
             structlog.configure(**former)
 
     def _tell(self, _: object, level: str, fields: Fields) -> str:
-        if self.listener is not None and level in LEVELS_TOLD:
+        if self.listener is not None and level in LEVELS_PASSED_ON:
             life = current_incarnation.get()
             self.listener("world" if life is None else repr(life), level, _line(fields))
         raise structlog.DropEvent
@@ -52,7 +52,7 @@ class NodeLogs:
 
 def _line(fields: Fields) -> str:
     """The event and its fields on one line, with the exception behind it, if any."""
-    told = [f"{name}={value}" for name, value in fields.items() if name not in _LEFT_OUT]
-    text = " ".join([str(fields.get("event", "")), *told]).replace("\n", " / ")
+    pairs = [f"{name}={value}" for name, value in fields.items() if name not in _LEFT_OUT]
+    text = " ".join([str(fields.get("event", "")), *pairs]).replace("\n", " / ")
     error = fields.get("exc_info")
     return f"{text} ({error!r})" if isinstance(error, BaseException) else text

@@ -66,7 +66,7 @@ def _holes(history: History) -> Iterator[str]:
                 trimmed[event.log] = max(event.lsn, trimmed.get(event.log, 0))
             case GapRead() if event.end - 1 > trimmed.get(event.log, 0):
                 yield (
-                    f"log {event.log}: reader {event.reader} on {event.node} was told at "
+                    f"log {event.log}: reader {event.reader} on {event.node} learned at "
                     f"{event.at:.3f}s that LSN {event.lsn} to {event.end - 1} are trimmed; "
                     f"no trim went above {trimmed.get(event.log, 0)}"
                 )

@@ -33,8 +33,8 @@ class Stages:
         """The stage before this record was applied."""
         if len(self._lsns) != len(self.by_lsn):
             self._lsns = sorted(self.by_lsn)
-        place = bisect_left(self._lsns, lsn)
-        return self.by_lsn[self._lsns[place - 1]] if place else None
+        index = bisect_left(self._lsns, lsn)
+        return self.by_lsn[self._lsns[index - 1]] if index else None
 
 
 def find(history: History) -> Iterator[str]:
@@ -43,7 +43,7 @@ def find(history: History) -> Iterator[str]:
         known = stages.setdefault((event.partition, event.invocation), Stages())
         # If one record caused several stages, the last one counts.
         known.by_lsn[event.lsn] = event
-    told: set[tuple[int, int]] = set()
+    reported: set[tuple[int, int]] = set()
     for event in history.events:
         match event:
             case EntryWritten(index=index, is_command=True) if index > 0:
@@ -54,9 +54,9 @@ def find(history: History) -> Iterator[str]:
                 continue
         where = stages.get((event.partition, name))
         found = None if where is None else where.before(event.lsn)
-        if found is None or found.stage == RUNS or (event.partition, event.lsn) in told:
+        if found is None or found.stage == RUNS or (event.partition, event.lsn) in reported:
             continue
-        told.add((event.partition, event.lsn))
+        reported.add((event.partition, event.lsn))
         yield (
             f"partition {event.partition}: {name} wrote {what} at LSN {event.lsn}, but was "
             f"{found.stage.lower()} since LSN {found.lsn} (on {found.node})"

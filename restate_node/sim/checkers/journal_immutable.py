@@ -10,7 +10,7 @@ from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import History
 from restate_node.sim.history.invocations import EntryForgotten, EntryWritten, ReplayBroken
 
-Place = tuple[int, str, int]
+Position = tuple[int, str, int]
 """Partition, invocation, index."""
 Writes = dict[int, list[EntryWritten]]
 """By LSN."""
@@ -20,26 +20,26 @@ def find(history: History) -> Iterator[str]:
     """A replica that applies a record again must write the same entry. A deleted journal may start
     again.
     """
-    written: dict[Place, Writes] = {}
-    forgotten: dict[Place, set[int]] = {}
+    written: dict[Position, Writes] = {}
+    forgotten: dict[Position, set[int]] = {}
     for event in history.events:
         match event:
             case EntryWritten():
-                place = (event.partition, event.invocation, event.index)
-                written.setdefault(place, {}).setdefault(event.lsn, []).append(event)
+                position = (event.partition, event.invocation, event.index)
+                written.setdefault(position, {}).setdefault(event.lsn, []).append(event)
             case EntryForgotten():
-                place = (event.partition, event.invocation, event.index)
-                forgotten.setdefault(place, set()).add(event.lsn)
+                position = (event.partition, event.invocation, event.index)
+                forgotten.setdefault(position, set()).add(event.lsn)
             case ReplayBroken():
                 yield f"{event.invocation} at {event.at:.3f}s: {event.text}"
             case _:
                 pass
-    for place, writes in written.items():
-        yield from _conflicts(place, writes, sorted(forgotten.get(place, ())))
+    for position, writes in written.items():
+        yield from _conflicts(position, writes, sorted(forgotten.get(position, ())))
 
 
-def _conflicts(place: Place, writes: Writes, forgotten: list[int]) -> Iterator[str]:
-    name = f"partition {place[0]}: entry {place[2]} of {place[1]}"
+def _conflicts(position: Position, writes: Writes, forgotten: list[int]) -> Iterator[str]:
+    name = f"partition {position[0]}: entry {position[2]} of {position[1]}"
     former: EntryWritten | None = None
     for lsn in sorted(writes):
         first = writes[lsn][0]

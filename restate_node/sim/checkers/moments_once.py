@@ -13,18 +13,18 @@ from restate_node.sim.history.schedules import MomentInvoked, ScheduleConfirmed
 
 
 def find(history: History) -> Iterator[str]:
-    places: dict[tuple[str, int], set[tuple[int, int]]] = {}
+    positions: dict[tuple[str, int], set[tuple[int, int]]] = {}
     for run in history.of(MomentInvoked):
-        places.setdefault((run.schedule, run.moment), set()).add((run.partition, run.lsn))
+        positions.setdefault((run.schedule, run.moment), set()).add((run.partition, run.lsn))
     moments = {event.schedule: event.moments for event in history.of(ScheduleConfirmed)}
-    for (name, moment), found in places.items():
+    for (name, moment), found in positions.items():
         if len(found) > 1:
             yield f"moment {moment} of {name} was invoked at (partition, LSN) {sorted(found)}"
         if name in moments and moment not in moments[name]:
             yield f"{name} ran for {moment}, which is none of its moments"
     if history.last(InvocationsSettled) is not None:
         owed = {(e.schedule, moment) for e in history.of(ScheduleConfirmed) for moment in e.owed}
-        for name, moment in sorted(owed - places.keys()):
+        for name, moment in sorted(owed - positions.keys()):
             yield f"moment {moment} of {name} never ran"
 
 

@@ -28,7 +28,7 @@ def _two_leaders(history: History) -> Iterator[str]:
 def _returns(history: History) -> Iterator[str]:
     """The epochs in the order of the log must increase, whichever replica read them."""
     began = {(seen.partition, seen.lsn, seen.epoch): seen for seen in history.of(EpochBegan)}
-    for former, latter in pairwise(began[place] for place in sorted(began)):
+    for former, latter in pairwise(began[key] for key in sorted(began)):
         if former.partition == latter.partition and latter.epoch <= former.epoch:
             yield (
                 f"partition {latter.partition}: epoch {latter.epoch} of {latter.leader} began at "

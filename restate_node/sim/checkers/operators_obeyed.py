@@ -96,13 +96,13 @@ def _not_made_again(history: History) -> Iterator[str]:
 
 def _unwanted_ends(history: History) -> Iterator[str]:
     orders = orders_in(history)
-    told: set[str] = set()
+    reported: set[str] = set()
     for event in history.of(StageReached):
         by_force = event.is_failure and event.outcome in BY_FORCE
-        if not by_force or event.invocation in told:
+        if not by_force or event.invocation in reported:
             continue
         if not orders.may_end(event.invocation, event.at):
-            told.add(event.invocation)
+            reported.add(event.invocation)
             yield (
                 f"{event.invocation} ended with {event.outcome!r} at LSN {event.lsn} of partition "
                 f"{event.partition} ({event.at:.3f}s on {event.node}); no operator requested that"

@@ -17,21 +17,21 @@ from restate_node.sim.history.invocations import (
     StageReached,
 )
 
-Told = tuple[float, str, str, str]
+Report = tuple[float, str, str, str]
 """Time, observer, invocation, outcome."""
 NOT_FOUND = "404 not found"
 
 
 def find(history: History) -> Iterator[str]:
     orders = orders_in(history)
-    first: dict[str, Told] = {}
-    for told in _told(history):
-        at, who, invocation, outcome = told
+    first: dict[str, Report] = {}
+    for report in _reports(history):
+        at, who, invocation, outcome = report
         if orders.is_ordered("PURGE", invocation, at):
             continue
         if outcome == NOT_FOUND and orders.may_be_unknown(invocation, at):
             continue
-        before = first.setdefault(invocation, told)
+        before = first.setdefault(invocation, report)
         if before[3] != outcome:
             yield (
                 f"{invocation}: {before[1]} saw at {before[0]:.3f}s that it had ended with "
@@ -40,7 +40,7 @@ def find(history: History) -> Iterator[str]:
     yield from _invented(history)
 
 
-def _told(history: History) -> Iterator[Told]:
+def _reports(history: History) -> Iterator[Report]:
     calls: dict[int, InvocationCalled] = {}
     singles: dict[str, str] = {}
     for event in history.events:

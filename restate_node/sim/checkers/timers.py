@@ -34,11 +34,11 @@ def find_silent(history: History) -> Iterator[str]:
     if settled is None:
         return
     rang = {event.timer for event in history.of(TimerRang)}
-    told = _stopped(history)
+    reported = _stopped(history)
     for event in history.of(TimerSet):
         is_due = event.due < settled.at
-        if is_due and event.timer not in rang and event.timer not in told:
-            told.add(event.timer)
+        if is_due and event.timer not in rang and event.timer not in reported:
+            reported.add(event.timer)
             yield (
                 f"{event.timer}, due at {event.due:.3f}s, had not fired when the run ended at "
                 f"{settled.at:.3f}s"

@@ -192,7 +192,7 @@ IMPAIRING: Final = (Crash, Pause, Isolation, Stall, DiskError, FullDisk)
 COMPANION_PROBABILITY: Final = 0.6
 LONG_CUT_PROBABILITY: Final = 0.1
 LONG_CUT_SECONDS: Final = (8.5, 12.0)
-PLACES_TRIED_MAX: Final = 20
+DRAWS_MAX: Final = 20
 """Times at which a fault is tried before it is left out of a full schedule."""
 RECOVERY_SECONDS_MAX: Final = 1.0
 """Between two faults that take a host away, up to this much time passes."""
@@ -213,7 +213,7 @@ def plan(
     makers, weights = zip(*_kinds(randomness, hosts, budget), strict=True)
     for _ in range(randomness.randint(budget.faults_min, budget.faults_max)):
         make = randomness.choices(makers, weights)[0]
-        for _ in range(PLACES_TRIED_MAX):
+        for _ in range(DRAWS_MAX):
             fault = make()
             if _fits(fault, faults, budget, randomness.uniform(0, RECOVERY_SECONDS_MAX)):
                 faults.append(fault)

@@ -93,8 +93,10 @@ class ClusterSeen(Event, frozen=True):
     copies: int
 
     def line(self) -> Line:
-        places = " ".join(f"{p.partition}:{list(p.replicas)}>{p.leader}" for p in self.partitions)
-        return "operator", "survey", f"replicas and leaders {places}"
+        placement = " ".join(
+            f"{p.partition}:{list(p.replicas)}>{p.leader}" for p in self.partitions
+        )
+        return "operator", "survey", f"replicas and leaders {placement}"
 
 
 class QuietBegan(Event, frozen=True):

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from restate_node.cluster.places import Places
+from restate_node.cluster.address_round import AddressRound
 from restate_node.protocol import forming
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 
 
-@mutant(Places, "_resolve")
-async def name_is_one_node(inner: Original, places: Places, address: str) -> tuple[str, ...] | str:
+@mutant(AddressRound, "_resolve")
+async def name_is_one_node(
+    inner: Original, asking: AddressRound, address: str
+) -> tuple[str, ...] | str:
     """Of the addresses behind a name only the first is asked: the node's own."""
-    found = await inner(places, address)
+    found = await inner(asking, address)
     return found if isinstance(found, str) else found[:1]
 
 

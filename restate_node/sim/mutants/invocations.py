@@ -20,7 +20,7 @@ from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.place import AttemptPlace
+from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.roles.worker.leader import outbox
 from restate_node.roles.worker.leader import work as leader_work
 from restate_node.roles.worker.leader.outbox import Outbox
@@ -52,10 +52,10 @@ def effect_applied_twice(inner: Original, *arguments: Any) -> list[Effect]:
     """Reports of attempts count as new, however often and from whichever leader they come: the
     journal has their commands twice (P4, P10).
     """
-    *place, envelope, transaction = arguments
+    *leading, envelope, transaction = arguments
     if isinstance(envelope.command, AttemptProgress):
         envelope = msgspec.structs.replace(envelope, dedup=None)
-    return inner(*place, envelope, transaction)
+    return inner(*leading, envelope, transaction)
 
 
 class FastClock:
@@ -148,8 +148,8 @@ def journal_entry_overwritten(
     inner: Original, invocation: RawInvocationId, index: int, entry: Entry, at_ms: int
 ) -> Mutation:
     """The end of a sleep takes the place of the entry before it (P4)."""
-    place = index - 1 if entry.kind == MessageType.SLEEP_COMPLETION else index
-    return inner(invocation, place, entry, at_ms)
+    position = index - 1 if entry.kind == MessageType.SLEEP_COMPLETION else index
+    return inner(invocation, position, entry, at_ms)
 
 
 @mutant(outbox, "pieces_of")
@@ -172,11 +172,16 @@ def start_before_durable(
 
 
 async def _start(call: Invocation, context: RunContext) -> None:
-    place, services = context.places.find(call.target, None), context.services
-    if not isinstance(place, AttemptPlace):
+    destination, services = context.destinations.find(call.target, None), context.services
+    if not isinstance(destination, Destination):
         return
     journal = [service_commands.input(call.argument, call.headers)]
-    begin = SessionBegin(call.id, place.protocol_version, journal, random_seed=call.random_seed)
-    head, body = place.head(call.id), b"".join(session.Session(begin, services.frames).opening())
+    begin = SessionBegin(
+        call.id, destination.protocol_version, journal, random_seed=call.random_seed
+    )
+    head, body = (
+        destination.head(call.id),
+        b"".join(session.Session(begin, services.frames).opening()),
+    )
     with suppress(ServiceError):
-        await fetch(services.transport, place.address, head, body, body_bytes_max=1 << 20)
+        await fetch(services.transport, destination.address, head, body, body_bytes_max=1 << 20)

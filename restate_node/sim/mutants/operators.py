@@ -66,10 +66,10 @@ def cancel_wakes_nobody(
 @mutant(lifecycle, "respond")
 def attach_loses_outcome(inner: Original, *arguments: object) -> None:
     """An invocation that attached to another one gets its end without the outcome (P12)."""
-    *receiver, kind, outcome, life = arguments
+    *receiver, kind, outcome, waiter_seed = arguments
     if kind is MessageType.ATTACH_INVOCATION_COMPLETION:
         outcome = Success(b"")
-    inner(*receiver, kind, outcome, life)
+    inner(*receiver, kind, outcome, waiter_seed)
 
 
 @mutant(restart, "begin")

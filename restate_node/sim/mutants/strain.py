@@ -17,13 +17,13 @@ IMPATIENCE: Final = 0.2
 
 
 @mutant(Membership, "_receive")
-def future_is_false(inner: Original, membership: Membership, told: Gossip) -> None:
+def future_is_false(inner: Original, membership: Membership, gossip: Gossip) -> None:
     """A node ignores gossip that was sent later than now by its own clock, and takes nodes whose
     clocks are ahead for dead (C6).
     """
     clock: Any = vars(membership)["_clock"]
-    if told.sent_at_ms <= clock.unix_ms() + FUTURE_MS:
-        inner(membership, told)
+    if gossip.sent_at_ms <= clock.unix_ms() + FUTURE_MS:
+        inner(membership, gossip)
 
 
 @mutant(PeerRecord, "_patience_s", replaced(gossip_peer, "BUSY_FACTOR", 0))

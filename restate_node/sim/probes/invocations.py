@@ -65,16 +65,16 @@ class JournalProbe:
     def _tell_stage(self, rows: Transaction, row: Mutation, where: Where) -> None:
         """Record each change of stage once."""
         invocation = RawInvocationId(row.key[KIND_BYTES:])
-        name, place = id_text(invocation), (where[1], id_text(invocation))
+        name, located = id_text(invocation), (where[1], id_text(invocation))
         if row.value is None:
-            self._stages.pop(place, None)
+            self._stages.pop(located, None)
             self._recorder.add(StageReached(*where, name, FORGOTTEN, 0))
             return
         record = decode_invocation(invocation, row.value)
         stage = record.stage.name, record.run
-        if self._stages.get(place) == stage:
+        if self._stages.get(located) == stage:
             return
-        self._stages[place] = stage
+        self._stages[located] = stage
         outcome = record.outcome if record.stage is Stage.COMPLETED else None
         text, caller = "", record.caller
         if isinstance(outcome, Success):
@@ -92,10 +92,10 @@ class JournalProbe:
             self._recorder.add(EntryForgotten(*where, id_text(invocation), index))
         else:
             invocation, entry = decode_entry(row.key, row.value)
-            told = entry.entry
-            content = told.kind.to_bytes(2, "big") + told.payload
+            written = entry.entry
+            content = written.kind.to_bytes(2, "big") + written.payload
             digest = blake2b(content, digest_size=_DIGEST_BYTES).hexdigest()
-            text, handler_said = id_text(invocation), is_command(told.kind)
+            text, handler_said = id_text(invocation), is_command(written.kind)
             self._recorder.add(EntryWritten(*where, text, entry.index, handler_said, digest))
 
 

@@ -11,13 +11,13 @@ from restate_node.types.log.chains import Chain, SealMarker
 async def run(life: NodeLife, stage: Stage) -> None:
     del stage
     logs = life.node.cache.logs
-    told: dict[int, Chain] = {}
+    recorded: dict[int, Chain] = {}
     while True:
         revision, value = logs.revision, logs.value
         for log, chain in sorted(value.chains.items(), key=lambda item: item[0]):
-            if told.get(log) == chain:
+            if recorded.get(log) == chain:
                 continue
-            told[log] = chain
+            recorded[log] = chain
             life.record(ChainSeen, value.version, log, tuple(_segments(chain)))
         await logs.changed(revision)
 

@@ -160,8 +160,8 @@ class Handlers:
                 return _value(await ctx.call("Program", "run", "", argument))
             case ["both", str(one), str(other)]:
                 ends = [
-                    ctx.begin_call("Counter", "add", key, f"{name}/{place}".encode())[1]
-                    for place, key in enumerate((one, other))
+                    ctx.begin_call("Counter", "add", key, f"{name}/{position}".encode())[1]
+                    for position, key in enumerate((one, other))
                 ]
                 return b" ".join(map(_value, await ctx.results(*ends)))
             case ["attach", steps]:
@@ -171,7 +171,7 @@ class Handlers:
             case ["workflow", str(key)]:
                 target = pb.WorkflowTarget(workflow_name="Signup", workflow_key=key)
                 message = pb.AttachInvocationCommandMessage(workflow_target=target)
-                return self._told(ctx, f"Signup {key}", await ctx.attach(message))
+                return self._observed(ctx, f"Signup {key}", await ctx.attach(message))
             case _:
                 raise ValueError(f"unknown step: {step}")
 
@@ -184,16 +184,16 @@ class Handlers:
         child = await ctx.callee(ctx.send("Program", "run", "", argument, 0, name, scope=scope))
         early = await ctx.output(child)
         if early is not None:
-            self._told(ctx, child, early)
+            self._observed(ctx, child, early)
         self._stumble()
         message = pb.AttachInvocationCommandMessage(invocation_id=child)
-        value = self._told(ctx, child, await ctx.attach(message))
+        value = self._observed(ctx, child, await ctx.attach(message))
         target = pb.IdempotentRequestTarget(
             service_name="Program", handler_name="run", idempotency_key=name, scope=scope
         )
         message = pb.AttachInvocationCommandMessage(idempotent_request_target=target)
-        self._told(ctx, child, await ctx.attach(message))
-        self._told(ctx, child, await ctx.output(child))
+        self._observed(ctx, child, await ctx.attach(message))
+        self._observed(ctx, child, await ctx.output(child))
         return value
 
     async def _stop_child(self, ctx: Conversation, name: str, ms: int) -> bytes:
@@ -205,7 +205,7 @@ class Handlers:
         await ctx.sleep(int(await ctx.run(lambda: str(self._now_ms() + ms).encode())))
         self._cancels(ctx, child)
         message = pb.AttachInvocationCommandMessage(invocation_id=child)
-        ended = self._told(ctx, child, await ctx.attach(message))
+        ended = self._observed(ctx, child, await ctx.attach(message))
         return STOPPED.encode() if ended.startswith(b"409 ") else ended
 
     def _cancels(self, ctx: Conversation, other: str) -> None:
@@ -213,7 +213,7 @@ class Handlers:
         self._recorder.add(ControlOrdered(now, ctx.invocation, order, other, "CANCEL"))
         ctx.cancel(other)
 
-    def _told(self, ctx: Conversation, other: str, outcome: Outcome | None) -> bytes:
+    def _observed(self, ctx: Conversation, other: str, outcome: Outcome | None) -> bytes:
         """Record the outcome of another invocation."""
         text = "nothing" if outcome is None else outcome_text(outcome)
         self._recorder.add(OutcomeSeen(self._recorder.now(), ctx.invocation, other, text))

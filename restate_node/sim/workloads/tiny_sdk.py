@@ -108,7 +108,7 @@ class Conversation:
         self._awakeables = 0
         self._ended = False
         self._is_cancelled = False
-        self._told_wait: tuple[NotificationId, ...] = ()
+        self._announced_wait: tuple[NotificationId, ...] = ()
         self._has_all_state = True
         self._absent: set[str] = set()
         self._id = b""
@@ -455,8 +455,8 @@ class Conversation:
         return any(identity not in before for identity in awaited)
 
     def _tell_wait(self, missing: tuple[NotificationId, ...]) -> None:
-        if self.version >= 7 and missing != self._told_wait:
-            self._told_wait = missing
+        if self.version >= 7 and missing != self._announced_wait:
+            self._announced_wait = missing
             message = pb.AwaitingOnMessage(awaiting_on=self._point(missing))
             self._call.send(encode_frame(MessageType.AWAITING_ON, message.SerializeToString()))
 
@@ -517,8 +517,8 @@ class Conversation:
             self._callees[identity] = id_text(RawInvocationId(callee))
         if entry.kind == MessageType.GET_LAZY_STATE_KEYS_COMPLETION:
             assert isinstance(identity, CompletionId)
-            told = pb.NotificationTemplate.FromString(entry.payload).state_keys
-            self._keys[identity] = sorted(name.decode() for name in told.keys)
+            listed = pb.NotificationTemplate.FromString(entry.payload).state_keys
+            self._keys[identity] = sorted(name.decode() for name in listed.keys)
 
     def _learn(self, identity: NotificationId, outcome: Outcome | None) -> None:
         if isinstance(identity, SignalName):

@@ -89,14 +89,14 @@ class Origin(IntEnum):
 class Caller(msgspec.Struct, frozen=True, array_like=True):
     """The invocation that made a call, and how it receives the outcome.
 
-    `completion` is the completion id of its Call command, or None for a one-way call. `life` is the
-    caller's random seed, as in `wal.Respond`.
+    `completion` is the completion id of its Call command, or None for a one-way call. `waiter_seed`
+    is the caller's random seed, as in `wal.Respond`.
     """
 
     invocation: RawInvocationId
     target: Target
     completion: int | None = None
-    life: int | None = None
+    waiter_seed: int | None = None
 
 
 class Retention(msgspec.Struct, frozen=True, array_like=True):

@@ -94,7 +94,7 @@ def shortage(replication: ReplicationProperty, nodes: Iterable[Node]) -> str | N
     """What these nodes lack for that replication, such as `available=1 nodes but replication=2`."""
     known = list(nodes)
     for scope, needed in replication.factors:
-        available = len(_places(scope, known))
+        available = len(_domains(scope, known))
         if available < needed:
             return f"available={available} {scope.value}s but replication={needed}"
     return None
@@ -131,7 +131,7 @@ def _needed_segment(node: Node, logs: Logs) -> str | None:
     return None
 
 
-def _places(scope: LocationScope, nodes: list[Node]) -> set[PlainNodeId] | set[str]:
+def _domains(scope: LocationScope, nodes: list[Node]) -> set[PlainNodeId] | set[str]:
     if scope is LocationScope.NODE:
         return {node.id for node in nodes}
     return {node.location.domain(scope) for node in nodes}

@@ -24,7 +24,7 @@ class Standing(IntEnum):
     CANDIDATE = 1
     """It founds the cluster by itself (`auto-provision`) unless another node has precedence."""
     ORDERED = 2
-    """An operator has told it to found the cluster."""
+    """An operator has asked it to found the cluster."""
     FOUNDING = 3
     """It is founding the cluster, and nothing stops it any more."""
     MEMBER = 4

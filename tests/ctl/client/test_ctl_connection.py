@@ -283,7 +283,7 @@ async def test_one_node_after_the_other_is_tried(
     assert (first.calls["Get"], second.calls["Get"]) == asked
 
 
-async def test_the_same_answer_is_told_once() -> None:
+async def test_the_same_answer_is_reported_once() -> None:
     """Goal: identical errors of three nodes make one line, which does not claim that no node
     answered. How: two identical refusals, then two unreachable nodes."""
     internal, away = grpc.StatusCode.INTERNAL, grpc.StatusCode.UNAVAILABLE

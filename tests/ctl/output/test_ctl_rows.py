@@ -330,7 +330,7 @@ def test_partitions_list_extra_and_order() -> None:
 
 
 def test_processors_in_trouble() -> None:
-    """Goal: transitions, replay and breakage are told apart. How: cells of single statuses."""
+    """Goal: transitions, replay and breakage are distinguished. How: cells of single statuses."""
     candidate = processor(detailed_effective_mode=cluster_pb2.DRM_CANDIDATE)
     assert partitions.mode_text(candidate) == "Candidate->Leader"
     old = cluster_pb2.PartitionProcessorStatus(

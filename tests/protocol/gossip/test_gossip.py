@@ -68,7 +68,7 @@ def sends(effects: list[Effect]) -> list[Send]:
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("heard", "expected"),
     [
         pytest.param([gossip(beat(2, 5))], NodeLiveness.ALIVE, id="its own word"),
         pytest.param([gossip(beat(2, 5), lonely=True)], NodeLiveness.SUSPECT, id="no gossip"),
@@ -127,14 +127,14 @@ def sends(effects: list[Effect]) -> list[Send]:
         ),
     ],
 )
-def test_what_is_believed(told: list[Gossip], expected: NodeLiveness) -> None:
+def test_what_is_believed(heard: list[Gossip], expected: NodeLiveness) -> None:
     """Goal: a sign of life, and no other, makes a node alive.
 
     Method: node 1 gets this gossip about node 2, which has generation 2 in one case.
     """
-    former = any(g.sender == beat(2, 9) for g in told)
+    former = any(g.sender == beat(2, 9) for g in heard)
     made = detector(life(2, 2) if former else life(2), life(3))
-    for message in told:
+    for message in heard:
         made.received(message, 0.1)
     assert state(made, 2) is expected
 
@@ -186,16 +186,16 @@ def test_one_message_per_tick_to_few_peers() -> None:
     made = detector(*members)
     for member in members:
         made.received(gossip(beat(member.id, 1)), 0.0)
-    told: set[int] = set()
+    sent: set[int] = set()
     for tick in range(1, 8):
         (send,) = sends(made.tick(tick / 10, UNIX_MS, is_connected))
         assert len(send.peers) == len(set(send.peers)) == GossipOptions().peers_per_tick
         assert len(send.gossip.nodes) == 30
-        told.update(send.peers)
-    assert len(told) > 8
+        sent.update(send.peers)
+    assert len(sent) > 8
 
 
-def test_leadership_is_told_at_once_and_again_later() -> None:
+def test_leadership_is_sent_at_once_and_again_later() -> None:
     """Goal: a change goes to all live nodes, and the whole table goes out every tenth tick.
 
     Method: announce, flush, tick.
@@ -206,11 +206,11 @@ def test_leadership_is_told_at_once_and_again_later() -> None:
     assert made.announce(leadership(4, 8, node=2)) == []
     (urgent,) = sends(made.flush(0.0, UNIX_MS))
     assert (sorted(urgent.peers), urgent.gossip.leaderships) == ([2, 3], (entry,))
-    told = [
+    sent = [
         sends(made.tick(tick / 10, UNIX_MS, is_connected))[0].gossip.leaderships
         for tick in range(1, 21)
     ]
-    assert [bool(entries) for entries in told] == [
+    assert [bool(entries) for entries in sent] == [
         tick < NEWS_MESSAGES or tick % 10 == 0 for tick in range(1, 21)
     ]
     assert made.answer(2.0, UNIX_MS).leaderships == (entry,)
@@ -255,7 +255,7 @@ def test_gossip_survives_the_wire() -> None:
         method.request_decoder.decode(rpc_catalog.encode(gossip(beat(1, 3)))[:-1])
 
 
-def test_full_disks_are_told() -> None:
+def test_full_disks_are_reported() -> None:
     """Goal: each node knows whose disk is full, and since when. Method: one detector reports a full
     disk to another, then free space, then a full disk again, and then leaves the cluster.
     """

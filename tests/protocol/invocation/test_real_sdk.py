@@ -270,7 +270,7 @@ async def test_a_cancellation_ends_a_wait(version: int, is_bidirectional: bool) 
 
 
 @each_mode
-async def test_failures_are_told_apart(version: int, is_bidirectional: bool) -> None:
+async def test_failures_are_distinguished(version: int, is_bidirectional: bool) -> None:
     """Goal: final and passing failures differ. How: one handler of each kind."""
     outcome = await runtime("refuse", (version, is_bidirectional)).run()
     assert outcome == Failure(418, "no")

@@ -233,8 +233,8 @@ def test_a_stream_may_be_cut_anywhere(ending: bytes, cuts: list[int]) -> None:
     assert len(whole[0]) == 4
     assert len(whole[1]) == 1
     cut, events = session(), list[SessionEvent]()
-    places = sorted({0, len(stream), *(place for place in cuts if place < len(stream))})
-    for start, end in pairwise(places):
+    positions = sorted({0, len(stream), *(position for position in cuts if position < len(stream))})
+    for start, end in pairwise(positions):
         events += cut.receive(stream[start:end])
     assert story(events) == whole
 
@@ -253,9 +253,9 @@ def test_garbage_only_fails(version: int, data: bytes) -> None:
 
 def test_notifications_are_sent_as_they_are_stored() -> None:
     """Goal: the SDK receives notifications, so it can continue. How: a completion and a signal."""
-    told = session()
+    notified = session()
     cancel = journal_codec.signal(SignalIndex(1), None)
-    assert frames(told.notify(SLEPT) + told.notify(cancel)) == [
+    assert frames(notified.notify(SLEPT) + notified.notify(cancel)) == [
         ServiceFrame(T.SLEEP_COMPLETION, 0, SLEPT.payload),
         ServiceFrame(T.SIGNAL_NOTIFICATION, 0, cancel.payload),
     ]

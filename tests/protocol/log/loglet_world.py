@@ -365,8 +365,8 @@ class World:
             if self.counts_silence_as_loss:
                 judged = copies(self.size, self.replication, lost=set(self.nodes) - set(heard))
                 tally = TailTally(judged)
-                for node, told in heard.items():
-                    tally.add(node, told)
+                for node, reported in heard.items():
+                    tally.add(node, reported)
             match tally.decide():
                 case Sealed(tail):
                     self.propose(tail, without)
@@ -392,13 +392,13 @@ class World:
         tally = TailTally(self.quorum)
         heard: dict[PlainNodeId, LogletInfo] = {}
 
-        def told(node: PlainNodeId, info: LogletInfo) -> None:
+        def reported(node: PlainNodeId, info: LogletInfo) -> None:
             heard[node] = info
             tally.add(node, info)
 
         for node in self.nodes:
             self.call(node, lambda server, reply: reply(server.state.info()),
-                      lambda info, n=node: told(n, info))  # fmt: skip
+                      lambda info, n=node: reported(n, info))  # fmt: skip
         return tally, heard
 
     def repair(self, quorum: NodesetChecker, needed: NeedsRepair) -> Generator[None, None, bool]:

@@ -187,8 +187,8 @@ def test_a_recovered_loglet_looks_before_it_promises() -> None:
     kept = PersistedLoglet(SEQUENCER, known_global_tail=offset(3))
     state = LogletState(LOGLET, kept, local_tail=offset(5))
     assert state.admit(store(3, 2), SEQUENCER, 0) == Admit(offset(3), offset(5), backfill=True)
-    told = LogletState(LOGLET, kept, local_tail=offset(5), unbroken_from=offset(1))
-    assert told.admit(store(3, 2), SEQUENCER, 0) == AlreadyDurable()
+    loaded = LogletState(LOGLET, kept, local_tail=offset(5), unbroken_from=offset(1))
+    assert loaded.admit(store(3, 2), SEQUENCER, 0) == AlreadyDurable()
 
 
 def test_the_known_global_tail_only_rises() -> None:

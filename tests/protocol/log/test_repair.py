@@ -19,7 +19,7 @@ from restate_node.types.messages.log import DigestEntry, RecordStatus
 from tests.protocol.log.loglet_quorum import copies, two_zones
 
 EXISTS, TRIMMED = RecordStatus.EXISTS, RecordStatus.TRIMMED
-Told = dict[int, list[tuple[int, int, RecordStatus]]]
+Digests = dict[int, list[tuple[int, int, RecordStatus]]]
 
 
 def nodes(*numbers: int) -> tuple[PlainNodeId, ...]:
@@ -30,21 +30,21 @@ def step(first: int, tail: int, sources: tuple[int, ...], targets: tuple[int, ..
     return RepairStep(LogletOffset(first), LogletOffset(tail), nodes(*sources), nodes(*targets))
 
 
-def plan(scope: RepairScope, told: Told, first: int = 3, tail: int = 9) -> RepairDecision:
-    digests = {
+def plan(scope: RepairScope, digests: Digests, first: int = 3, tail: int = 9) -> RepairDecision:
+    by_node = {
         PlainNodeId(node): [
             DigestEntry(LogletOffset(start), LogletOffset(end), status)
             for start, end, status in entries
         ]
-        for node, entries in told.items()
+        for node, entries in digests.items()
     }
-    return plan_repair(scope, digests, LogletOffset(first), LogletOffset(tail))
+    return plan_repair(scope, by_node, LogletOffset(first), LogletOffset(tail))
 
 
 THREE = RepairScope(copies(3, 2), nodes(1, 2, 3), nodes(1, 2, 3))
 
 # Digests of [3, 9), inclusive ends, and the steps.
-CASES: list[tuple[str, Told, list[RepairStep]]] = [
+CASES: list[tuple[str, Digests, list[RepairStep]]] = [
     ("all replicated", {1: [(3, 8, EXISTS)], 2: [(3, 8, EXISTS)]}, []),
     ("replicated by different pairs",
      {1: [(3, 8, EXISTS)], 2: [(3, 5, EXISTS)], 3: [(6, 8, EXISTS)]}, []),
@@ -63,10 +63,10 @@ CASES: list[tuple[str, Told, list[RepairStep]]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("name", "told", "steps"), CASES, ids=[case[0] for case in CASES])
-def test_plans(name: str, told: Told, steps: list[RepairStep]) -> None:
+@pytest.mark.parametrize(("name", "digests", "steps"), CASES, ids=[case[0] for case in CASES])
+def test_plans(name: str, digests: Digests, steps: list[RepairStep]) -> None:
     """Goal: only what lacks a write quorum is copied, in order. Method: digests, two of three."""
-    assert plan(THREE, told) == RepairPlan(tuple(steps))
+    assert plan(THREE, digests) == RepairPlan(tuple(steps))
 
 
 def test_an_empty_range_needs_nothing() -> None:
@@ -76,32 +76,32 @@ def test_an_empty_range_needs_nothing() -> None:
 
 def test_nobody_has_it() -> None:
     """Goal: data is never declared lost too early. Method: a gap that the silent N3 may fill."""
-    told: Told = {1: [(3, 4, EXISTS), (7, 8, EXISTS)], 2: [(3, 4, EXISTS)]}
-    assert plan(THREE, told) == DataUnavailable(LogletOffset(5), LogletOffset(7), nodes(3))
+    digests: Digests = {1: [(3, 4, EXISTS), (7, 8, EXISTS)], 2: [(3, 4, EXISTS)]}
+    assert plan(THREE, digests) == DataUnavailable(LogletOffset(5), LogletOffset(7), nodes(3))
 
 
 def test_too_few_writable_nodes() -> None:
     """Goal: no plan that cannot reach a write quorum. Method: only the holder can be written."""
     scope = RepairScope(copies(3, 2), nodes(1, 2, 3), nodes(1))
-    told: Told = {1: [(3, 8, EXISTS)], 2: []}
-    assert plan(scope, told) == TooFewTargets(LogletOffset(3), LogletOffset(9))
+    digests: Digests = {1: [(3, 8, EXISTS)], 2: []}
+    assert plan(scope, digests) == TooFewTargets(LogletOffset(3), LogletOffset(9))
 
 
 def test_all_that_can_be_written_when_those_are_too_few() -> None:
     """Goal: the repair of a proven tail writes as many copies as possible. Method: three copies
     each; N3 has lost its data; the silent N2 is still required."""
     quorum = copies(3, 3, lost=nodes(3))
-    told: Told = {1: [(3, 8, EXISTS)]}
+    digests: Digests = {1: [(3, 8, EXISTS)]}
     scope = RepairScope(quorum, nodes(1, 2, 3), nodes(1, 2), is_proven=True)
-    assert plan(scope, told) == RepairPlan((step(3, 9, (1,), (2,)),))
-    assert plan(scope, {**told, 2: [(3, 8, EXISTS)]}) == RepairPlan(())
+    assert plan(scope, digests) == RepairPlan((step(3, 9, (1,), (2,)),))
+    assert plan(scope, {**digests, 2: [(3, 8, EXISTS)]}) == RepairPlan(())
     assert plan(scope, {2: []}) == DataUnavailable(LogletOffset(3), LogletOffset(9), nodes(1, 3))
     unproven = RepairScope(quorum, nodes(1, 2, 3), nodes(1, 2))
-    assert plan(unproven, told) == TooFewTargets(LogletOffset(3), LogletOffset(9))
+    assert plan(unproven, digests) == TooFewTargets(LogletOffset(3), LogletOffset(9))
 
 
 def test_targets_serve_the_spread() -> None:
     """Goal: copies go where they are missing. Method: the holder's zone is preferred but no use."""
     scope = RepairScope(two_zones(), nodes(1, 2, 3, 4), nodes(3, 1, 4, 2))
-    told: Told = {1: [(3, 8, EXISTS)], 2: [], 3: [], 4: []}
-    assert plan(scope, told) == RepairPlan((step(3, 9, (1,), (4,)),))
+    digests: Digests = {1: [(3, 8, EXISTS)], 2: [], 3: [], 4: []}
+    assert plan(scope, digests) == RepairPlan((step(3, 9, (1,), (4,)),))

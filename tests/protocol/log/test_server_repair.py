@@ -107,13 +107,13 @@ CASES: list[tuple[str, dict[int, Checksums], WindowVerdict]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("name", "told", "verdict"), CASES, ids=[case[0] for case in CASES])
-def test_windows(name: str, told: dict[int, Checksums], verdict: WindowVerdict) -> None:
+@pytest.mark.parametrize(("name", "reported", "verdict"), CASES, ids=[case[0] for case in CASES])
+def test_windows(name: str, reported: dict[int, Checksums], verdict: WindowVerdict) -> None:
     """Goal: a repair copies missing records from a node that has them, and never guesses.
 
     How: one letter per record of each node.
     """
-    answers = {node_id(number): answer for number, answer in told.items()}
+    answers = {node_id(number): answer for number, answer in reported.items()}
     assert judge_window(node_id(3), LogletOffset(1), LogletOffset(6), answers) == verdict
 
 

@@ -115,9 +115,9 @@ def test_no_write_quorum_left(
     """Goal: the configuration lowers what is needed, silence does not. Method: a table."""
     nodes = [PlainNodeId(number) for number in lost]
     tally = TailTally(copies(len(said), replication, lost=nodes))
-    for number, told in enumerate(said, start=1):
-        if told is not None:
-            tally.add(PlainNodeId(number), told)
+    for number, reported in enumerate(said, start=1):
+        if reported is not None:
+            tally.add(PlainNodeId(number), reported)
     assert tally.decide() == expected
 
 

@@ -38,7 +38,7 @@ def operate(book: Ledger, invocation: RawInvocationId, control: Control) -> None
     book.write(partition_key_of_id(invocation), command)
 
 
-def told(book: Ledger, invocation: RawInvocationId) -> Outcome | None:
+def outcome_of(book: Ledger, invocation: RawInvocationId) -> Outcome | None:
     """The answer that another invocation gets when it attaches to this one."""
     waiter = book.call(sdk.service("waits"))
     book.write(partition_key_of_id(invocation), AttachTo(invocation, waiter, 1, True))
@@ -55,7 +55,7 @@ def test_without_retention_the_id_is_free_at_once() -> None:
     call = book.call(sdk.service(), b"1", seed=1, retention=NOTHING)
     book.finish(call, b"first")
     assert find_invocation(book.rows, call) is None
-    assert told(book, call) == NOT_FOUND
+    assert outcome_of(book, call) == NOT_FOUND
     book.call(sdk.service(), b"1", seed=1, invocation=call, retention=NOTHING)
     assert [ended.outcome for ended in book.of(Ended)] == [Success(b"first")] * 2
     book.call(sdk.service(), b"2", seed=2, invocation=call, retention=NOTHING)

@@ -256,10 +256,10 @@ def test_signals_of_one_name_are_a_queue() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     point = AwaitPoint(named_signals=("go",))
-    book.report(call, end=wal.Suspended(point, told=1))
+    book.report(call, end=wal.Suspended(point, entries_read=1))
     book.write(7, wal.Notify(call, named(b"1")))
     assert book.stage(call) is Stage.INVOKED
-    book.report(call, end=wal.Suspended(point, told=2))
+    book.report(call, end=wal.Suspended(point, entries_read=2))
     assert book.stage(call) is Stage.SUSPENDED
     book.write(7, wal.Notify(call, named(b"2")))
     assert book.stage(call) is Stage.INVOKED
@@ -274,9 +274,9 @@ def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
     call = book.call(sdk.service())
     for value in (b"1", b"2"):
         book.write(7, wal.Notify(call, named(value)))
-    assert [told.notifications for told in book.of(Stored)] == [(named(b"1"),), (named(b"2"),)]
-    assert [told.entries for told in book.of(Stored)] == [2, 3]
-    book.report(call, end=wal.Suspended(AwaitPoint(named_signals=("go",)), told=2))
+    assert [stored.notifications for stored in book.of(Stored)] == [(named(b"1"),), (named(b"2"),)]
+    assert [stored.entries for stored in book.of(Stored)] == [2, 3]
+    book.report(call, end=wal.Suspended(AwaitPoint(named_signals=("go",)), entries_read=2))
     assert book.stage(call) is Stage.INVOKED
 
 
@@ -290,7 +290,7 @@ def test_an_awakeable_is_resolved_once() -> None:
     assert book.kinds(call).count(MessageType.SIGNAL_NOTIFICATION) == 1
 
 
-def test_a_running_handler_is_told() -> None:
+def test_a_running_handler_is_notified() -> None:
     """Goal: a run result is stored and comes back to its run. Method: report it."""
     book = Ledger()
     call = book.call(sdk.service())
@@ -313,9 +313,9 @@ def test_a_call_comes_back_to_its_caller() -> None:
     assert book.of(RunInvocation)[-1].invocation == callee
     assert book.record(callee).caller is not None
     book.finish(callee, b"answer")
-    told = book.of(Stored)[-1]
-    assert told.invocation == caller
-    [entry] = told.notifications
+    stored = book.of(Stored)[-1]
+    assert stored.invocation == caller
+    [entry] = stored.notifications
     assert journal_codec.notification_id(entry) == CompletionId(2)
     assert journal_codec.outcome(entry) == Success(b"answer")
 
@@ -373,10 +373,10 @@ def test_cancelling_again_interrupts_the_clean_up() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     point = AwaitPoint((1,), (1,))
-    book.report(call, sdk.sleep(book.now_ms + DAY_MS, 1), end=wal.Suspended(point, told=2))
+    book.report(call, sdk.sleep(book.now_ms + DAY_MS, 1), end=wal.Suspended(point, entries_read=2))
     operate(book, call, Control.CANCEL)
     assert book.stage(call) is Stage.INVOKED
-    book.report(call, end=wal.Suspended(point, told=3))
+    book.report(call, end=wal.Suspended(point, entries_read=3))
     assert book.stage(call) is Stage.SUSPENDED
     assert operate(book, call, Control.CANCEL) is ControlStatus.ACCEPTED
     assert book.stage(call) is Stage.INVOKED
@@ -519,11 +519,11 @@ def test_what_operators_may_do_when() -> None:
     """Goal: the stage decides whether an action is allowed. Method: a table of both."""
     done, already = ControlStatus.DONE, ControlStatus.ALREADY
     over, early = ControlStatus.NOT_RUNNING, ControlStatus.NOT_COMPLETED
-    unborn, told = ControlStatus.NOT_BEGUN, ControlStatus.ACCEPTED
+    unborn, accepted = ControlStatus.NOT_BEGUN, ControlStatus.ACCEPTED
     table = {
         Control.PAUSE: {"running": done, "paused": already, "ended": over, "scheduled": over},
         Control.RESUME: {"running": already, "paused": done, "ended": over, "scheduled": unborn},
-        Control.CANCEL: {"running": told, "paused": told, "ended": over, "scheduled": done},
+        Control.CANCEL: {"running": accepted, "paused": accepted, "ended": over, "scheduled": done},
         Control.KILL: {"running": done, "paused": done, "ended": over, "scheduled": done},
         Control.PURGE: {"running": early, "paused": early, "ended": done, "scheduled": early},
         Control.RESTART_AS_NEW: {"running": early, "ended": done, "scheduled": unborn},

@@ -31,25 +31,25 @@ def pause(book: Ledger, call: RawInvocationId) -> None:
     book.write(7, wal.Operate(b"t", call, Control.PAUSE))
 
 
-def told(book: Ledger, call: RawInvocationId) -> object:
+def last_failure(book: Ledger, call: RawInvocationId) -> object:
     return failure_of_pause(book.rows, call, book.record(call))
 
 
 @pytest.mark.parametrize("is_by_hand", [True, False])
-def test_the_last_failure_is_told(is_by_hand: bool) -> None:
+def test_the_last_failure_is_reported(is_by_hand: bool) -> None:
     """Goal: operators can read why a paused invocation failed. Method: an attempt fails; pause."""
     book = Ledger()
     call = book.call(sdk.service())
     failed(book, call, None if is_by_hand else wal.Paused())
     if is_by_hand:
         pause(book, call)
-    assert told(book, call) == FAILURE
+    assert last_failure(book, call) == FAILURE
     [_, event] = events_of(book.rows, call)
     assert (event.after_index, event.kind) == (0, "Paused")
     assert json.loads(event.content) == {"ty": "Paused", "last_failure": FAILURE}
 
 
-def test_what_was_overcome_is_not_told() -> None:
+def test_what_was_overcome_is_not_reported() -> None:
     """Goal: a failure that was followed by progress, or by an earlier pause, is no reason. Method:
     pause one that never failed; that went on after it had; and that was resumed since.
     """
@@ -61,7 +61,7 @@ def test_what_was_overcome_is_not_told() -> None:
     book.write(7, wal.Operate(b"t", resumed, Control.RESUME))
     for call in (fine, overcome, resumed):
         pause(book, call)
-        assert told(book, call) is None
+        assert last_failure(book, call) is None
         last = list(events_of(book.rows, call))[-1]
         assert json.loads(last.content) == {"ty": "Paused"}
         assert last.after_index == book.record(call).entries - 1

@@ -77,7 +77,7 @@ SERVICES = (
         handler("closed", TargetKind.SERVICE, public=False),
         handler("picky", TargetKind.SERVICE, input=InputRules((Body(ContentPattern("text")),))),
         handler("any", TargetKind.SERVICE, input=InputRules((Body(ContentPattern()),))),
-        handler("told", TargetKind.SERVICE, input=InputRules((Body(ContentPattern("text"), {}),))),
+        handler("plain", TargetKind.SERVICE, input=InputRules((Body(ContentPattern("text"), {}),))),
         handler("broken", TargetKind.SERVICE, input=InputRules(())),
     ),
     service(
@@ -281,8 +281,8 @@ class Bench:
         if not client.sent:
             return Reply(0, {}, b"")
         start, end = client.sent
-        told = {name.decode(): value.decode() for name, value in start["headers"]}
-        return Reply(start["status"], told, end["body"])
+        fields = {name.decode(): value.decode() for name, value in start["headers"]}
+        return Reply(start["status"], fields, end["body"])
 
 
 def ingress_world(scenario: Callable[[Bench], Awaitable[None]]) -> None:

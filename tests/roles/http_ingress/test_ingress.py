@@ -230,13 +230,13 @@ def test_invocations_named_in_a_body() -> None:
         assert (await bench.request("POST", "/restate/lookup", nowhere)).status == 200
         refused(await bench.request("POST", "/restate/attach", nowhere), 404, "invocation")
         for made, name in names:
-            told = made.headers["x-restate-id"]
+            reported = made.headers["x-restate-id"]
             for verb in ("attach", "output"):
                 body = json.dumps(name).encode()
                 found = await bench.request("POST", f"/restate/{verb}", body)
-                assert (found.status, found.headers["x-restate-id"]) == (200, told)
+                assert (found.status, found.headers["x-restate-id"]) == (200, reported)
             looked_up = await bench.request("POST", "/restate/lookup", json.dumps(name).encode())
-            assert (looked_up.status, looked_up.json) == (200, {"invocationId": told})
+            assert (looked_up.status, looked_up.json) == (200, {"invocationId": reported})
             name["scope"] = "a b"
             scoped = await bench.request("POST", "/restate/lookup", json.dumps(name).encode())
             assert "scope" in refused(scoped, 400)
@@ -254,8 +254,8 @@ def test_workflow_runs_once() -> None:
         assert refused(again, 409, "invocation") == "the workflow method was already invoked"
         assert again.headers["x-restate-id"] == first.headers["x-restate-id"]
         sent = await bench.request("POST", "/Signup/ann/run/send", b"1")
-        told = {"invocationId": first.headers["x-restate-id"], "status": "PreviouslyAccepted"}
-        assert sent.json == told
+        reported = {"invocationId": first.headers["x-restate-id"], "status": "PreviouslyAccepted"}
+        assert sent.json == reported
         attached = await bench.request("GET", "/restate/workflow/Signup/ann/attach")
         assert attached.headers["x-restate-id"] == first.headers["x-restate-id"]
         keyed = {"idempotency-key": "x"}
@@ -375,7 +375,7 @@ def test_what_takes_anything_expects_nothing_in_particular() -> None:
         ("POST", "/Greeter/greet", b"1", {"idempotency-key": "\xff"}, 400, "not UTF-8"),
         ("POST", "/Greeter/greet", b"1", {"idempotency-key": "k" * 20000}, 400, "longer"),
         ("POST", "/Greeter/greet/send?delay=9000000d", b"1", {}, 400, "longer than"),
-        ("POST", "/Greeter/told", b"", {"content-type": "text/plain"}, 400, "Empty body"),
+        ("POST", "/Greeter/plain", b"", {"content-type": "text/plain"}, 400, "Empty body"),
         ("POST", "/Greeter/greet", b"1", {"content-type": "Application/JSON"}, 400, "does not"),
         ("POST", "/Greeter/greet", b"", {"content-type": ""}, 400, "'' does not match"),
         ("GET", "/Greeter/nothing", b"", {"content-type": ""}, 400, "empty body"),

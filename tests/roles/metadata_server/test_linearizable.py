@@ -31,7 +31,7 @@ OPERATIONS_MIN = 60
 
 
 class Workload:
-    """Clients that read a version and swap it for the next, until told to stop."""
+    """Clients that read a version and swap it for the next, until they are stopped."""
 
     def __init__(self, loop: SimLoop) -> None:
         self.recorder = Recorder(loop.time)

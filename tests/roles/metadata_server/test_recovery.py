@@ -294,15 +294,15 @@ def test_a_forced_recovery_ends_a_group_that_is_alive() -> None:
         handlers = RecoveryHandlers(one.server)
         for accept_loss in (False, True):
             order = operator.RecoverMetadataRequest(accept_loss=accept_loss)
-            told = await world.run(one, handlers.recover(order))
-            assert "nothing is lost" in told.refusal and not told.done
-            assert list(told.members) == [1, 2, 3] and len(told.answering) == 2
+            reported = await world.run(one, handlers.recover(order))
+            assert "nothing is lost" in reported.refusal and not reported.done
+            assert list(reported.members) == [1, 2, 3] and len(reported.answering) == 2
         odd = operator.RecoverMetadataRequest(copies=[operator.MetadataCopy(kind=99)])
         with pytest.raises(GrpcError, match="unknown metadata kind"):
             await world.run(one, handlers.recover(odd))
         order = operator.RecoverMetadataRequest(accept_loss=True, force=True)
-        told = await world.run(one, handlers.recover(order))
-        assert told.done and {row.key for row in told.keys} == {"nodes_config"}
+        reported = await world.run(one, handlers.recover(order))
+        assert reported.done and {row.key for row in reported.keys} == {"nodes_config"}
         others = [machine for machine in world.machines.values() if machine is not one]
         await world.until(lambda: all(fenced(m) or is_retired(m) for m in others))
         assert fenced(leader)

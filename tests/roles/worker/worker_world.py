@@ -26,7 +26,7 @@ from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
-    RepositoryPlace,
+    RepositoryLayout,
     SnapshotRepository,
 )
 from restate_node.runtime.memory_budget import MemoryBudget
@@ -388,7 +388,7 @@ class Worker:
             return None
         return SnapshotRepository(
             bucket.mount(self.process),
-            RepositoryPlace("prefix"),
+            RepositoryLayout("prefix"),
             RepositoryIdentity("c", 7, self.host),
             clock=SimClock(loop),
             rng=loop.streams.stream(f"{self.host} {self.generation} snapshots"),

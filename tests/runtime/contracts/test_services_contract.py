@@ -15,30 +15,30 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
     fetch,
 )
-from tests.runtime.contracts.service_places import (
-    CONNECTED_PLACES,
-    DUPLEX_PLACES,
+from tests.runtime.contracts.service_sites import (
+    CONNECTED_SITES,
+    DUPLEX_SITES,
     PIECE,
-    PLACES,
-    Place,
+    SITES,
+    Site,
 )
 from tests.runtime.service_servers import limited
 
 
-@pytest.fixture(params=PLACES, ids=lambda opened: opened.__name__)
-async def place(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
+@pytest.fixture(params=SITES, ids=lambda opened: opened.__name__)
+async def site(request: pytest.FixtureRequest) -> AsyncIterator[Site]:
     async with request.param() as opened:
         yield opened
 
 
-@pytest.fixture(params=CONNECTED_PLACES, ids=lambda opened: opened.__name__)
-async def connected(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
+@pytest.fixture(params=CONNECTED_SITES, ids=lambda opened: opened.__name__)
+async def connected(request: pytest.FixtureRequest) -> AsyncIterator[Site]:
     async with request.param() as opened:
         yield opened
 
 
-@pytest.fixture(params=DUPLEX_PLACES, ids=lambda opened: opened.__name__)
-async def duplex(request: pytest.FixtureRequest) -> AsyncIterator[Place]:
+@pytest.fixture(params=DUPLEX_SITES, ids=lambda opened: opened.__name__)
+async def duplex(request: pytest.FixtureRequest) -> AsyncIterator[Site]:
     async with request.param() as opened:
         yield opened
 
@@ -56,35 +56,33 @@ async def received(exchange: Exchange, count: int) -> bytes:
 
 
 @limited
-async def test_request_and_response(place: Place) -> None:
+async def test_request_and_response(site: Site) -> None:
     """Goal: the plain case. Method: fetch an echo, look at status, header and body."""
-    found = await fetch(place.transport, place.address, post("/echo"), b"hi", body_bytes_max=100)
+    found = await fetch(site.transport, site.address, post("/echo"), b"hi", body_bytes_max=100)
     assert (found.head.status, found.body) == (200, b"hi")
     assert found.head.header("x-method") == "POST"
     assert found.head.header("x-none") is None
 
 
 @limited
-async def test_empty_bodies(place: Place) -> None:
+async def test_empty_bodies(site: Site) -> None:
     """Goal: empty bodies work. Method: fetch without a body, from a service that returns none."""
-    found = await fetch(
-        place.transport, place.address, RequestHead("GET", "/none"), body_bytes_max=0
-    )
+    found = await fetch(site.transport, site.address, RequestHead("GET", "/none"), body_bytes_max=0)
     assert (found.head.status, found.body) == (404, b"")
 
 
 @limited
-async def test_error_status_is_an_answer(place: Place) -> None:
+async def test_error_status_is_an_answer(site: Site) -> None:
     """Goal: a 500 is a response, not an error of the transport. Method: an HTML error page."""
-    found = await fetch(place.transport, place.address, post("/html"), b"x", body_bytes_max=100)
+    found = await fetch(site.transport, site.address, post("/html"), b"x", body_bytes_max=100)
     assert (found.head.status, found.body) == (500, b"<html>broken</html>")
     assert found.head.header("content-type") == "text/html"
 
 
 @limited
-async def test_many_pieces_make_one_body(place: Place) -> None:
+async def test_many_pieces_make_one_body(site: Site) -> None:
     """Goal: the body arrives whole, in order. Method: send pieces in turns of their own; count."""
-    exchange = await place.transport.open(place.address, post("/whole"))
+    exchange = await site.transport.open(site.address, post("/whole"))
     for _ in range(50):
         exchange.send(b"x" * 1000)
         await asyncio.sleep(0)
@@ -97,13 +95,13 @@ async def test_many_pieces_make_one_body(place: Place) -> None:
 
 
 @limited
-async def test_exchanges_do_not_mix(place: Place) -> None:
+async def test_exchanges_do_not_mix(site: Site) -> None:
     """Goal: concurrent exchanges share connections only. Method: 40 at a time, own bodies."""
 
     async def one(number: int) -> None:
         body = str(number).encode() * 1000
         found = await fetch(
-            place.transport, place.address, post("/echo"), body, body_bytes_max=10_000
+            site.transport, site.address, post("/echo"), body, body_bytes_max=10_000
         )
         assert found.body == body
 
@@ -111,9 +109,9 @@ async def test_exchanges_do_not_mix(place: Place) -> None:
 
 
 @limited
-async def test_large_response_waits_for_its_reader(place: Place) -> None:
+async def test_large_response_waits_for_its_reader(site: Site) -> None:
     """Goal: 16 MiB come whole through a bounded buffer. Method: let it stall, then read it all."""
-    exchange = await place.transport.open(place.address, post("/large"))
+    exchange = await site.transport.open(site.address, post("/large"))
     exchange.send(b"256")
     exchange.finish()
     assert (await exchange.response()).status == 200
@@ -128,9 +126,9 @@ async def _pieces(exchange: Exchange) -> AsyncIterator[bytes]:
 
 
 @limited
-async def test_large_request_waits_for_its_service(place: Place) -> None:
+async def test_large_request_waits_for_its_service(site: Site) -> None:
     """Goal: a sender can wait for its service. Method: 8 MiB, `drained` after each piece."""
-    exchange = await place.transport.open(place.address, post("/whole"))
+    exchange = await site.transport.open(site.address, post("/whole"))
     for _ in range(128):
         exchange.send(PIECE)
         await exchange.drained()
@@ -140,7 +138,7 @@ async def test_large_request_waits_for_its_service(place: Place) -> None:
 
 
 @limited
-async def test_no_listener(connected: Place) -> None:
+async def test_no_listener(connected: Site) -> None:
     """Goal: the error is safe to retry, and names the address in one line. Method: no listener."""
     with pytest.raises(ServiceUnreachable, match="refused") as caught:
         await connected.transport.open(connected.absent, post("/echo"))
@@ -150,34 +148,34 @@ async def test_no_listener(connected: Place) -> None:
 
 
 @limited
-async def test_service_that_breaks_off(place: Place) -> None:
+async def test_service_that_breaks_off(site: Site) -> None:
     """Goal: an unfinished response is an error, on every call. Method: a service raises an
     exception.
     """
-    exchange = await place.transport.open(place.address, post("/raises"))
+    exchange = await site.transport.open(site.address, post("/raises"))
     exchange.finish()
     with pytest.raises(ExchangeBroken):
         await received(exchange, 100)
     with pytest.raises(ExchangeBroken) as caught:
         await exchange.receive()
-    assert caught.value.address == place.address
+    assert caught.value.address == site.address
     exchange.abort()
 
 
 @limited
-async def test_too_large_for_fetch(place: Place) -> None:
+async def test_too_large_for_fetch(site: Site) -> None:
     """Goal: discovery is limited, and cleans up. Method: fetch more than allowed."""
     with pytest.raises(ExchangeBroken) as caught:
-        await fetch(place.transport, place.address, post("/large"), b"2", body_bytes_max=1000)
+        await fetch(site.transport, site.address, post("/large"), b"2", body_bytes_max=1000)
     assert caught.value.cause is FailureCause.TOO_LARGE
-    found = await fetch(place.transport, place.address, post("/echo"), b"ok", body_bytes_max=9)
+    found = await fetch(site.transport, site.address, post("/echo"), b"ok", body_bytes_max=9)
     assert found.body == b"ok"
 
 
 @limited
-async def test_abort_ends_the_exchange(place: Place) -> None:
+async def test_abort_ends_the_exchange(site: Site) -> None:
     """Goal: no wait outlives an abort. Method: abort while waiting for a stalled service."""
-    exchange = await place.transport.open(place.address, post("/stalled"))
+    exchange = await site.transport.open(site.address, post("/stalled"))
     exchange.finish()
     waiting = asyncio.ensure_future(exchange.response())
     await asyncio.sleep(0)
@@ -186,16 +184,16 @@ async def test_abort_ends_the_exchange(place: Place) -> None:
     with pytest.raises(ExchangeBroken) as caught:
         await waiting
     assert caught.value.cause is FailureCause.ABORTED
-    place.services.let_go.set()
+    site.services.let_go.set()
 
 
 @limited
-async def test_release_ends_in_order(place: Place) -> None:
+async def test_release_ends_in_order(site: Site) -> None:
     """Goal: a caller that needs no more data ends without a reset, and the connection stays usable.
     Method: release before, during and after the response, then run another exchange.
     """
     for path, count in (("/whole", 0), ("/large", 1), ("/echo", 2)):
-        exchange = await place.transport.open(place.address, post(path))
+        exchange = await site.transport.open(site.address, post(path))
         exchange.send(b"64")
         if count == 0:
             exchange.release()
@@ -204,14 +202,14 @@ async def test_release_ends_in_order(place: Place) -> None:
             await received(exchange, count)
         exchange.release()
         exchange.release()
-    found = await fetch(place.transport, place.address, post("/echo"), b"ok", body_bytes_max=9)
+    found = await fetch(site.transport, site.address, post("/echo"), b"ok", body_bytes_max=9)
     assert found.body == b"ok"
 
 
 @limited
-async def test_cancelled_waits_lose_nothing(place: Place) -> None:
+async def test_cancelled_waits_lose_nothing(site: Site) -> None:
     """Goal: response and receive can be retried. Method: cancel each once, then continue."""
-    exchange = await place.transport.open(place.address, post("/stalled"))
+    exchange = await site.transport.open(site.address, post("/stalled"))
     exchange.send(b"four")
     exchange.finish()
     for wait in (exchange.response, exchange.receive):
@@ -219,26 +217,26 @@ async def test_cancelled_waits_lose_nothing(place: Place) -> None:
         await asyncio.sleep(0.01)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
-    place.services.let_go.set()
+    site.services.let_go.set()
     assert (await exchange.response()).status == 200
     assert await received(exchange, 1) == b"4"
 
 
 @limited
-async def test_close_breaks_what_runs(place: Place) -> None:
+async def test_close_breaks_what_runs(site: Site) -> None:
     """Goal: a stopping node does not wait for exchanges. Method: close during an exchange."""
-    exchange = await place.transport.open(place.address, post("/stalled"))
+    exchange = await site.transport.open(site.address, post("/stalled"))
     exchange.finish()
-    await place.transport.close()
+    await site.transport.close()
     with pytest.raises(ExchangeBroken):
         await exchange.response()
     with pytest.raises(ServiceUnreachable):
-        await place.transport.open(place.address, post("/echo"))
-    place.services.let_go.set()
+        await site.transport.open(site.address, post("/echo"))
+    site.services.let_go.set()
 
 
 @limited
-async def test_both_directions_at_once(duplex: Place) -> None:
+async def test_both_directions_at_once(duplex: Site) -> None:
     """Goal: full duplex. Method: ping-pong on one exchange before the request is finished."""
     exchange = await duplex.transport.open(duplex.address, post("/echo"))
     assert (await exchange.response()).status == 200
@@ -250,7 +248,7 @@ async def test_both_directions_at_once(duplex: Place) -> None:
 
 
 @limited
-async def test_service_learns_of_an_abort(duplex: Place) -> None:
+async def test_service_learns_of_an_abort(duplex: Site) -> None:
     """Goal: a service can stop working. Method: abort an open echo, which records the reset."""
     exchange = await duplex.transport.open(duplex.address, post("/echo"))
     exchange.send(b"x")
@@ -260,7 +258,7 @@ async def test_service_learns_of_an_abort(duplex: Place) -> None:
 
 
 @limited
-async def test_stalled_service_holds_the_sender(duplex: Place) -> None:
+async def test_stalled_service_holds_the_sender(duplex: Site) -> None:
     """Goal: the sender limits its memory. Method: 8 MiB to a service that does not read: `drained`
     waits. Once the service reads, it returns.
     """
@@ -277,7 +275,7 @@ async def test_stalled_service_holds_the_sender(duplex: Place) -> None:
 
 
 @limited
-async def test_one_unread_response_does_not_stop_others(duplex: Place) -> None:
+async def test_one_unread_response_does_not_stop_others(duplex: Site) -> None:
     """Goal: no head-of-line blocking. Method: several large responses unread, echo goes on."""
     unread = [await duplex.transport.open(duplex.address, post("/large")) for _ in range(5)]
     for exchange in unread:

@@ -11,17 +11,17 @@ from restate_node.runtime.simulated.node_logs import NodeLogs
 logger = structlog.get_logger("a node")
 
 
-def test_lines_are_told_with_their_life_and_level(capsys: pytest.CaptureFixture[str]) -> None:
+def test_lines_are_reported_with_their_life_and_level(capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: each line carries its level and its process. Method: log inside and outside one."""
-    told: list[tuple[str, str, str]] = []
+    reported: list[tuple[str, str, str]] = []
     logs = NodeLogs()
     with logs.captured():
         logger.error("before the listener")
-        logs.listener = lambda *line: told.append(line)
+        logs.listener = lambda *line: reported.append(line)
         logger.debug("too small to tell")
         Incarnation("n1", 2).context.run(logger.error, "it broke", lsn=7, exc_info=OSError("disk"))
         logger.info("two\nlines")
-    assert told == [
+    assert reported == [
         ("n1#2", "error", "it broke lsn=7 (OSError('disk'))"),
         ("world", "info", "two / lines"),
     ]

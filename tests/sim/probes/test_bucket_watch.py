@@ -18,7 +18,7 @@ from restate_node.types.snapshots import (
 from restate_node.wire.snapshots import encode_latest
 
 
-def test_kept_snapshots_are_told_newest_first() -> None:
+def test_kept_snapshots_are_reported_newest_first() -> None:
     """Goal: the history knows what is archived. Method: a real latest.json, and other objects."""
     owner = SnapshotOwner(
         cluster_name="c", cluster_fingerprint=7, partition_id=PartitionId(3), log_id=LogId(3)

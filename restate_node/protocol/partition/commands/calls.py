@@ -79,8 +79,8 @@ def attach(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, meaning: Attach
 ) -> None:
     """Request the outcome of another invocation, now or when it ends."""
-    other, life = resolve(meaning.other), record.random_seed
-    command = AttachTo(other, invocation, meaning.completion, meaning.wait, life)
+    other, waiter_seed = resolve(meaning.other), record.random_seed
+    command = AttachTo(other, invocation, meaning.completion, meaning.wait, waiter_seed)
     machine.send(partition_key_of_id(other), command)
 
 

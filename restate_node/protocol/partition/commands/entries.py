@@ -49,8 +49,10 @@ def perform(
         case does.GetState() | does.GetStateKeys():
             return record, [_read_state(machine, invocation, record, meaning)]
         case does.Sleep(wake_up_ms, completion):
-            life = record.random_seed
-            machine.set_timer(Timer(wake_up_ms, TimerKind.SLEEP, invocation, completion, life))
+            waiter_seed = record.random_seed
+            machine.set_timer(
+                Timer(wake_up_ms, TimerKind.SLEEP, invocation, completion, waiter_seed)
+            )
             return record, []
         case does.Call():
             return record, call(machine, invocation, record, meaning, callee)

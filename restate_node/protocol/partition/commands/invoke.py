@@ -120,5 +120,5 @@ def _join(machine: Machine, call: Invocation, record: InvocationRecord) -> None:
     elif record.stage is Stage.COMPLETED:
         tell(machine, caller, record.outcome or WORKFLOW_ALREADY_INVOKED)
     else:
-        waiter = Waiter(caller.invocation, caller.completion, True, caller.life)
+        waiter = Waiter(caller.invocation, caller.completion, True, caller.waiter_seed)
         update(machine, call.id, record, waiters=(*record.waiters, waiter))

@@ -74,7 +74,7 @@ def take_response(machine: Machine, command: Respond) -> None:
         end_run(machine, command)
     if record is None or record.stage is Stage.COMPLETED:
         return
-    if command.life is not None and command.life != record.random_seed:
+    if command.waiter_seed is not None and command.waiter_seed != record.random_seed:
         return  # for a former invocation with the same id
     entry = machine.codec.completion(command.kind, command.completion, command.outcome)
     notify(machine, command.invocation, record, entry)
@@ -84,7 +84,7 @@ def attach_to(machine: Machine, command: AttachTo) -> None:
     """Send the outcome now, or when the invocation ends."""
     record = find_invocation(machine.rows, command.invocation)
     if command.wait and record is not None and record.stage is not Stage.COMPLETED:
-        waiter = Waiter(command.waiter, command.completion, life=command.life)
+        waiter = Waiter(command.waiter, command.completion, waiter_seed=command.waiter_seed)
         update(machine, command.invocation, record, waiters=(*record.waiters, waiter))
         return
     kind = MessageType.GET_INVOCATION_OUTPUT_COMPLETION
@@ -93,7 +93,7 @@ def attach_to(machine: Machine, command: AttachTo) -> None:
     outcome = NOT_FOUND if record is None else record.outcome
     if record is not None and record.stage is not Stage.COMPLETED:
         outcome = None
-    respond(machine, command.waiter, command.completion, kind, outcome, command.life)
+    respond(machine, command.waiter, command.completion, kind, outcome, command.waiter_seed)
 
 
 def fire_timer(machine: Machine, command: FireTimer) -> None:
@@ -111,7 +111,7 @@ def fire_timer(machine: Machine, command: FireTimer) -> None:
             retry(machine, timer)
         case TimerKind.SLEEP:
             kind = MessageType.SLEEP_COMPLETION
-            response = Respond(timer.invocation, timer.number, kind, None, timer.life)
+            response = Respond(timer.invocation, timer.number, kind, None, timer.waiter_seed)
             take_response(machine, response)
         case TimerKind.FORGET | TimerKind.FORGET_JOURNAL:
             _forget(machine, timer)

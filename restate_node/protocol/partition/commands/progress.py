@@ -124,12 +124,14 @@ def _end(
             back_off(machine, invocation, record, end)
         case Paused():
             stop(machine, invocation, record, Stage.PAUSED)
-        case Suspended(awaiting, told):
-            if is_runnable(awaiting, arrivals(machine.rows, machine.codec, invocation, told)):
+        case Suspended(awaiting, entries_read):
+            if is_runnable(
+                awaiting, arrivals(machine.rows, machine.codec, invocation, entries_read)
+            ):
                 run(machine, invocation, record)
                 return
             record = stop(machine, invocation, record, Stage.SUSPENDED)
-            record = replace(record, awaiting=awaiting, told=told)
+            record = replace(record, awaiting=awaiting, entries_read=entries_read)
             machine.put(write_invocation(invocation, record))
         case _:
             assert_never(end)

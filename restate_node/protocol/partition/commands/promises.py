@@ -62,6 +62,6 @@ def complete_promise(
             waiter.completion,
             MessageType.GET_PROMISE_COMPLETION,
             meaning.outcome,
-            waiter.life,
+            waiter.waiter_seed,
         )
     return [machine.codec.completion(kind, meaning.completion, None)]

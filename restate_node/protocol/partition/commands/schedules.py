@@ -78,7 +78,7 @@ def advance_schedule(machine: Machine, command: wal.AdvanceSchedule) -> None:
 def end_run(machine: Machine, response: wal.Respond) -> None:
     """If the response says that the last run of a schedule has ended, start the next queued one."""
     before = schedule_at(machine.rows, response.invocation)
-    if before is None or before.running is None or seed_of(before.running) != response.life:
+    if before is None or before.running is None or seed_of(before.running) != response.waiter_seed:
         return
     record = before.with_(running=None, queue=before.queue[1:])
     if before.queue:
@@ -206,7 +206,7 @@ def _start(machine: Machine, record: ScheduleRecord, run: Run) -> ScheduleRecord
     call = invocation_of(record, run)
     key, address = partition_key_of_id(call.id), address_of(record.schedule.name)
     machine.send(key, wal.Invoke(call))
-    machine.send(key, wal.AttachTo(call.id, address, 0, wait=True, life=call.random_seed))
+    machine.send(key, wal.AttachTo(call.id, address, 0, wait=True, waiter_seed=call.random_seed))
     return record.with_(last=run, running=call.id, started_count=record.started_count + 1)
 
 

@@ -139,7 +139,7 @@ class Queue(Row):
 
 
 class Ticket(Row):
-    """An invocation in its queue, until it is forgotten."""
+    """An invocation in its queue, until it is hidden or deleted."""
 
     queue: bytes = b""
     phase: Phase | None = None

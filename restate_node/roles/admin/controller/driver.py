@@ -302,8 +302,8 @@ class Controller:
                 placements.append(decision)
         for appointment in appointments.values():
             self._appoint(appointment)
-        told = self._instruct(view)
-        self._settled = told and not placements and not _is_moving(view)
+        is_instructed = self._instruct(view)
+        self._settled = is_instructed and not placements and not _is_moving(view)
         self._hurry_collector()
         self._warn_of_homeless(unplaceable(view))
         return placements
@@ -454,8 +454,8 @@ class Controller:
                 if life.id in view.epochs[partition].replicas or view.status(life.id, partition)
             }
             doubted = {p for p, a in wanted.items() if _is_doubtful(view, life, a)}
-            told = self._instructions.instruct(life, wanted, doubted)
-            settled = settled and told and not doubted
+            is_instructed = self._instructions.instruct(life, wanted, doubted)
+            settled = settled and is_instructed and not doubted
         return settled
 
     def _assignments(self, view: ClusterView) -> dict[PartitionId, Assignment]:

@@ -40,8 +40,8 @@ ASSIGNMENTS_MAX: Final = 512
 class _Worker:
     """The assignments that one generation of a worker has accepted."""
 
-    told: dict[PartitionId, Assignment] = field(default_factory=dict[PartitionId, Assignment])
-    told_at: dict[PartitionId, float] = field(default_factory=dict[PartitionId, float])
+    instructed: dict[PartitionId, Assignment] = field(default_factory=dict[PartitionId, Assignment])
+    instructed_at: dict[PartitionId, float] = field(default_factory=dict[PartitionId, float])
     under_way: bool = False
     failed_at: float | None = None
 
@@ -58,7 +58,7 @@ class Instructions:
 
     def keep_only(self, alive: Collection[GenerationalNodeId]) -> None:
         """Forget processes that have ended."""
-        self._workers = {node: told for node, told in self._workers.items() if node in alive}
+        self._workers = {node: worker for node, worker in self._workers.items() if node in alive}
 
     def instruct(
         self,
@@ -72,8 +72,8 @@ class Instructions:
         due = [
             assignment
             for partition, assignment in wanted.items()
-            if worker.told.get(partition) != assignment
-            or (partition in doubted and now - worker.told_at[partition] >= REMIND_S)
+            if worker.instructed.get(partition) != assignment
+            or (partition in doubted and now - worker.instructed_at[partition] >= REMIND_S)
         ]
         if not due:
             return True
@@ -95,8 +95,8 @@ class Instructions:
             else:
                 worker.failed_at = None
                 for assignment in due:
-                    worker.told[assignment.partition] = assignment
-                    worker.told_at[assignment.partition] = now
+                    worker.instructed[assignment.partition] = assignment
+                    worker.instructed_at[assignment.partition] = now
             self._on_answer()
 
         self._fabric.submit(node, ControlProcessors(due), answered, timeout_s=INSTRUCT_TIMEOUT_S)

@@ -164,11 +164,11 @@ class Invocations:
         if len(batch.invocation_ids) > _BATCH_IDS_MAX:
             raise RequestRefused(400, f"send at most {_BATCH_IDS_MAX} invocations at once")
         options = {"deployment": batch.deployment} if batch.deployment else {}
-        places = asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
+        slots = asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
 
         async def outcome(text: str) -> tuple[str, object]:
             try:
-                async with places:
+                async with slots:
                     done = await self._perform(control, text, options)
             except RequestRefused as refused:
                 return "failed", {"invocation_id": text, "error": refused.message}

@@ -237,12 +237,12 @@ def _response(name: str) -> dict[str, str]:
     return {"$ref": f"#/components/responses/{name}"}
 
 
-def _text_parameter(name: str, place: str, description: str) -> dict[str, Any]:
+def _text_parameter(name: str, location: str, description: str) -> dict[str, Any]:
     return {
         "name": name,
-        "in": place,
+        "in": location,
         "description": description,
-        "required": place == "path",
+        "required": location == "path",
         "schema": {"type": "string"},
     }
 

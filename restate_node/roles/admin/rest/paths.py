@@ -32,7 +32,7 @@ class Parameter:
     name: str
     type: Any
     description: str
-    place: Literal["query", "header"] = "query"
+    location: Literal["query", "header"] = "query"
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,7 @@ def _parameters(path: AdminPath, schema_of: Mapping[Any, Any]) -> list[dict[str,
     optional = [
         {
             "name": one.name,
-            "in": one.place,
+            "in": one.location,
             "description": one.description,
             "schema": schema_of[one.type],
         }

@@ -166,14 +166,14 @@ def _discovered(deployment: Deployment) -> dict[str, Any]:
 def _deployment(deployment: Deployment) -> dict[str, Any]:
     return {
         **_discovered(deployment),
-        **_place(deployment),
+        **_address(deployment),
         "additional_headers": dict(deployment.additional_headers) or None,
         "metadata": dict(deployment.metadata) or None,
         "created_at": moment_text(deployment.created_at_ms),
     }
 
 
-def _place(deployment: Deployment) -> dict[str, Any]:
+def _address(deployment: Deployment) -> dict[str, Any]:
     """The connection fields. Functions have no protocol mode: they always answer one request."""
     if not deployment.is_function:
         return {

@@ -50,7 +50,7 @@ class QueryResources:
         self.processes = processes
         """None on a machine that cannot run the SQL engine."""
         self.process_bytes_max = process_bytes_max
-        self.places = asyncio.Semaphore(queries_max)
+        self.slots = asyncio.Semaphore(queries_max)
         self.large_rows = MemoryBudget(0)
         """A budget of 0 bytes. One scan at a time may exceed it."""
         self.refusal = (
@@ -82,7 +82,7 @@ class QueryEngine:
         self._source = source
         self._resources = resources
         self._limits = limits or QueryLimits()
-        self._places = asyncio.Semaphore(self._limits.queries_max)
+        self._slots = asyncio.Semaphore(self._limits.queries_max)
 
     async def query(
         self, sql: str, form: ResultFormat, missing: list[Missing] | None = None
@@ -96,7 +96,7 @@ class QueryEngine:
             raise NoSqlEngine
         query = Query(sql, form, self._pickled_tables, resources.process_bytes_max)
         run = QueryRun(query, self._tables, self._source, self._limits)
-        await self._take_place()
+        await self._take_slot()
         task = resources.tasks.spawn(TaskKind.REQUEST, "query", run.run(resources.processes))
         task.add_done_callback(lambda _: self._end(run))
         try:
@@ -107,22 +107,22 @@ class QueryEngine:
         if missing is not None:
             missing += run.missing
 
-    async def _take_place(self) -> None:
+    async def _take_slot(self) -> None:
         """Raises TooManyQueries. Cancellation-safe."""
         text = f"{self._limits.queries_max} queries are running already: try again later"
         try:
             async with asyncio.timeout(self._limits.wait_s):
-                await self._places.acquire()
+                await self._slots.acquire()
                 text = self._resources.refusal
                 try:
-                    await self._resources.places.acquire()
+                    await self._resources.slots.acquire()
                 except asyncio.CancelledError:
-                    self._places.release()
+                    self._slots.release()
                     raise
         except TimeoutError:
             raise TooManyQueries(text) from None
 
     def _end(self, run: QueryRun) -> None:
         run.end()
-        self._resources.places.release()
-        self._places.release()
+        self._resources.slots.release()
+        self._slots.release()

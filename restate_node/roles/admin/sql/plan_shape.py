@@ -10,7 +10,7 @@ scan. Then the number of rows that the query needs is unknown, and `session` tri
 
 DataFusion tells a scan its columns and its filter, but not that the query needs only some rows. If
 this module does not recognise a plan, the scan reads all rows. So do several scans of one table,
-because they cannot be told apart.
+because they cannot be distinguished.
 """
 
 from __future__ import annotations

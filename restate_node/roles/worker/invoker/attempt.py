@@ -35,7 +35,7 @@ from restate_node.roles.worker.invoker.commands import (
     look_up,
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
-from restate_node.roles.worker.invoker.place import BODY_SHOWN_MAX, AttemptPlace
+from restate_node.roles.worker.invoker.destination import BODY_SHOWN_MAX, Destination
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
     Exchange,
@@ -112,9 +112,9 @@ def _failure_of(error: CommandRefused | RecordTooLarge | ValueDeleted) -> Attemp
 class Attempt:
     """One attempt of one run."""
 
-    def __init__(self, run: Run, place: AttemptPlace, context: RunContext) -> None:
+    def __init__(self, run: Run, destination: Destination, context: RunContext) -> None:
         self._run = run
-        self._place = place
+        self._destination = destination
         self._context = context
         self._memory = run.memory
         self._loop = context.loop
@@ -127,14 +127,14 @@ class Attempt:
         self._is_aborted = False
         self._is_over = False
         """The exchange ended in order."""
-        self._pin = place.pin
+        self._pin = destination.pin
         self.has_reported = False
         self.server: str | None = None
         """Name and version of the SDK."""
         self.awaiting: AwaitPoint | None = None
         """What the handler waits for, if its SDK reports it."""
         self._replayed = 0
-        self.told = 0
+        self.entries_read = 0
         """How many entries of the journal were sent to the SDK; the first `_replayed` of them in
         the replay.
         """
@@ -144,19 +144,19 @@ class Attempt:
 
         Cancellation aborts the exchange; what was reported may be stored all the same.
         """
-        place, transport = self._place, self._context.services.transport
+        destination, transport = self._destination, self._context.services.transport
         try:
-            self._exchange = exchange = await transport.open(place.address, head)
+            self._exchange = exchange = await transport.open(destination.address, head)
             self._sender = sender = Sender(self._context, exchange)
             session = await self._open(sender)
-            if not place.is_bidirectional:
+            if not destination.is_bidirectional:
                 sender.finish()
             if self._memory.size_bytes:
                 await exchange.drained()
                 self._memory.clear()
             response = await exchange.response()
             self.server = response.header("x-restate-server")
-            if not place.is_conversation(response):
+            if not destination.is_conversation(response):
                 return await self._refusal(response, exchange)
             return await self._listen(session, exchange)
         except ServiceError as error:
@@ -178,7 +178,7 @@ class Attempt:
             return
         self._last_activity = self._loop.time()
         if session.may_send:
-            self.told = max(self.told, effect.entries)
+            self.entries_read = max(self.entries_read, effect.entries)
         out = [session.notify(entry) for entry in effect.notifications]
         if count := bisect_left(self._acknowledge, effect.commands):
             out += map(session.acknowledge, self._acknowledge[:count])
@@ -193,8 +193,8 @@ class Attempt:
         days.
         """
         options = self._context.session_options
-        beginning = await self._run.beginning(self._place)
-        self.told = self._replayed = len(beginning.journal)
+        beginning = await self._run.beginning(self._destination)
+        self.entries_read = self._replayed = len(beginning.journal)
         self._session = session = Session(beginning, self._context.services.frames, options)
         del beginning
         self._last_activity = self._loop.time()
@@ -273,7 +273,7 @@ class Attempt:
             elif isinstance(event, said.Awaiting):
                 self.awaiting = event.point
             elif isinstance(event, said.AttemptSuspended):
-                end = Suspended(event.point, self._told_before_it_suspended())
+                end = Suspended(event.point, self._entries_read_at_suspension())
             else:
                 failure = event.failure
         *pieces, last = in_pieces(entries)
@@ -291,7 +291,7 @@ class Attempt:
         self.has_reported = True
 
     def _proposed(self, entry: Entry) -> ProposedEntry:
-        check(entry.kind, self._place.handler)
+        check(entry.kind, self._destination.handler)
         if entry.kind not in WITH_TARGET:
             return ProposedEntry(entry.kind, entry.payload)
         meaning = self._context.services.journal.meaning(entry)
@@ -302,19 +302,19 @@ class Attempt:
             callee = look_up(meaning, schema, defaults, self._context.rng)
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
-    def _told_before_it_suspended(self) -> int:
+    def _entries_read_at_suspension(self) -> int:
         """How many entries the SDK has certainly read. If the end of the request was sent, an SDK
         reads up to there before it suspends. If it suspended on its own, only the replay is
         certain.
         """
-        has_all = self._asked_to_suspend or not self._place.is_bidirectional
-        return self.told if has_all else self._replayed
+        has_all = self._asked_to_suspend or not self._destination.is_bidirectional
+        return self.entries_read if has_all else self._replayed
 
     # ------------------------------------------------------------ silence
 
     def _timeout_s(self) -> float:
-        handler = self._place.handler
-        if self._asked_to_suspend or not self._place.is_bidirectional:
+        handler = self._destination.handler
+        if self._asked_to_suspend or not self._destination.is_bidirectional:
             return handler.abort_timeout_ms / 1000
         return handler.inactivity_timeout_ms / 1000
 
@@ -325,7 +325,7 @@ class Attempt:
             return
         left_s = max(self._last_activity, sender.sent_at) + self._timeout_s() - self._loop.time()
         if left_s <= 0:
-            if self._asked_to_suspend or not self._place.is_bidirectional:
+            if self._asked_to_suspend or not self._destination.is_bidirectional:
                 self._is_aborted = True
                 exchange.abort()
                 return
@@ -339,8 +339,10 @@ class Attempt:
     def _why(self, error: ServiceError) -> AttemptFailure:
         if not self._is_aborted:
             return AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE)
-        waited_ms = self._place.handler.abort_timeout_ms
-        text = f"{self._place.deployment.uri} was silent for the abort timeout of {waited_ms} ms"
+        waited_ms = self._destination.handler.abort_timeout_ms
+        text = (
+            f"{self._destination.deployment.uri} was silent for the abort timeout of {waited_ms} ms"
+        )
         return AttemptFailure(500, text, error_code=ErrorCode.ABORTED)
 
     # ------------------------------------------------------------ HTTP
@@ -350,4 +352,4 @@ class Attempt:
         body = b""
         while len(body) < BODY_SHOWN_MAX and (piece := await exchange.receive()):
             body += piece
-        return self._place.refusal(head, body, self._context.clock.unix_ms())
+        return self._destination.refusal(head, body, self._context.clock.unix_ms())

@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.roles.worker.invoker.context import Services
-from restate_node.roles.worker.invoker.place import AttemptPlace
+from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Attributes, Span, SpanEvent
@@ -44,13 +44,13 @@ class AttemptSpan:
         self._rng = rng
         self._events: list[SpanEvent] = []
 
-    def placed(self, place: AttemptPlace) -> Headers:
+    def aimed_at(self, destination: Destination) -> Headers:
         """Note the deployment. Returns the headers that make this span the service's parent."""
         self._span.attributes = {
             **self._span.attributes,
-            "restate.deployment.id": place.deployment.id,
-            "restate.deployment.address": _SECRETS.sub("", place.deployment.uri),
-            "restate.deployment.service_protocol_version": place.protocol_version,
+            "restate.deployment.id": destination.deployment.id,
+            "restate.deployment.address": _SECRETS.sub("", destination.deployment.uri),
+            "restate.deployment.service_protocol_version": destination.protocol_version,
         }
         return self._span.context.headers()
 
@@ -74,8 +74,8 @@ class AttemptSpan:
         if failure is not None:
             span.error, reason = "transient failure", _SECRETS.sub("", failure.message)
             span.attributes = {**span.attributes, "error.message": reason}
-            told = {"exception.type": failure.error_code.value, "exception.message": reason}
-            self._note("exception", told)
+            attributes = {"exception.type": failure.error_code.value, "exception.message": reason}
+            self._note("exception", attributes)
         span.ended_ms, span.events = self._clock.unix_ms(), self._events
         tracer.export(span)
 
@@ -92,18 +92,18 @@ class AttemptSpan:
         return replace(entry, callee=replace(entry.callee, trace=InvocationTrace(start, own)))
 
     def _note_entry(self, proposed: ProposedEntry) -> None:
-        entry, told = Entry(proposed.kind, proposed.payload), dict[str, str]()
+        entry, attributes = Entry(proposed.kind, proposed.payload), dict[str, str]()
         is_small = len(entry.payload) <= PARSED_BYTES_MAX
         if is_command(entry.kind):
-            told["restate.journal.command.type"] = f"Command/{command_type(entry.kind)}"
+            attributes["restate.journal.command.type"] = f"Command/{command_type(entry.kind)}"
             if is_small and (name := command_name(entry)):
-                told["restate.journal.command.name"] = name
-            self._note(f"{_LIFECYCLE}new_command", told)
+                attributes["restate.journal.command.name"] = name
+            self._note(f"{_LIFECYCLE}new_command", attributes)
         elif entry.kind == MessageType.RUN_COMPLETION:
             answered = self._services.journal.notification_id(entry) if is_small else None
             if isinstance(answered, CompletionId):
-                told["restate.journal.notification.id"] = f"CompletionId: {answered.number}"
-            self._note(f"{_LIFECYCLE}run_ended", told)
+                attributes["restate.journal.notification.id"] = f"CompletionId: {answered.number}"
+            self._note(f"{_LIFECYCLE}run_ended", attributes)
 
     def _note(self, name: str, attributes: Attributes) -> None:
         self._events.append(SpanEvent(name, self._clock.unix_ms(), attributes))

@@ -14,7 +14,7 @@ import structlog
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
-from restate_node.roles.worker.invoker.place import AttemptPlace, Places
+from restate_node.roles.worker.invoker.destination import Destination, Destinations
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Share
@@ -72,7 +72,7 @@ class RunContext:
         self.rng = rng
         self.loop = asyncio.get_running_loop()
         self.timeouts = Timeouts(self.loop)
-        self.places = Places(services.schema, services.defaults)
+        self.destinations = Destinations(services.schema, services.defaults)
         self.session_options = SessionOptions(services.options.message_size_limit_bytes)
         self.logs_attempts: bool = structlog.get_logger().is_enabled_for(logging.DEBUG)
 
@@ -84,7 +84,7 @@ class Run(Protocol):
     number: int
     memory: Share
 
-    async def beginning(self, place: AttemptPlace) -> SessionBegin:
+    async def beginning(self, destination: Destination) -> SessionBegin:
         """Read journal and state, and hold memory for them. Large ones take several turns of the
         loop. The result shows both as they are when it returns.
         """

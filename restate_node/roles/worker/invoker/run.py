@@ -37,9 +37,9 @@ from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.roles.worker.invoker.eager_state import EagerState
 from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
-from restate_node.roles.worker.invoker.place import AttemptPlace
 from restate_node.roles.worker.invoker.spans import (
     HEADERS_SEARCHED_BYTES,
     InvocationSpans,
@@ -155,7 +155,7 @@ class InvocationRun:
 
     async def write_piece(self, piece: Piece) -> None:
         """See `Run`."""
-        async with self._context.services.memory.pieces.place():
+        async with self._context.services.memory.pieces.slot():
             await self._context.log.write_piece(piece, SendingRun(self.invocation, self.number))
         self.memory.reuse(len(piece.content))
 
@@ -191,13 +191,15 @@ class InvocationRun:
         began_s = self._observer.attempt_began()
         if record.target.scope and not self.retry_count:
             self._continue_counts(record)
-        place = self._context.places.find(record.target, record.pinned)
-        if isinstance(place, AttemptFailure):
-            return place
-        head = place.head(self.invocation, record.target.key, self._trace_headers(place))
-        self.deployment = place.deployment.id
+        destination = self._context.destinations.find(record.target, record.pinned)
+        if isinstance(destination, AttemptFailure):
+            return destination
+        head = destination.head(
+            self.invocation, record.target.key, self._trace_headers(destination)
+        )
+        self.deployment = destination.deployment.id
         self.last_start_ms, self.next_retry_ms = self._context.clock.unix_ms(), None
-        attempt = self.attempt = Attempt(self, place, self._context)
+        attempt = self.attempt = Attempt(self, destination, self._context)
         try:
             result = await attempt.drive(head)
         except RunIsOver:
@@ -230,9 +232,9 @@ class InvocationRun:
             raise RunIsOver
         return record
 
-    def _trace_headers(self, place: AttemptPlace) -> Headers:
+    def _trace_headers(self, destination: Destination) -> Headers:
         if self._span is not None:
-            return self._span.placed(place)
+            return self._span.aimed_at(destination)
         if self._trace is None:
             beginning = peek_entry(self._context.store, self.invocation, 0, HEADERS_SEARCHED_BYTES)
             self._trace = trace_headers(beginning)
@@ -240,15 +242,15 @@ class InvocationRun:
                 self._input = Entry(MessageType.INPUT_COMMAND, beginning)
         return self._trace
 
-    async def beginning(self, place: AttemptPlace) -> SessionBegin:
+    async def beginning(self, destination: Destination) -> SessionBegin:
         """See `Run`."""
         ahead = await self._read_ahead()
-        if not place.has_state:
-            return await self._held_beginning(place, ahead, None)
+        if not destination.has_state:
+            return await self._held_beginning(destination, ahead, None)
         owner = owner_of(self.invocation, self._known_record or self._record())
-        with closing(EagerState(self._context, owner, place.handler.preload)) as state:
+        with closing(EagerState(self._context, owner, destination.handler.preload)) as state:
             await state.read(self.memory)
-            return await self._held_beginning(place, ahead, state)
+            return await self._held_beginning(destination, ahead, state)
 
     async def _read_ahead(self) -> list[Entry]:
         """Read most of a long journal, and hold memory for it. Stored entries never change."""
@@ -270,17 +272,17 @@ class InvocationRun:
                 await self.memory.hold(size_bytes)
 
     async def _held_beginning(
-        self, place: AttemptPlace, ahead: list[Entry], state: EagerState | None
+        self, destination: Destination, ahead: list[Entry], state: EagerState | None
     ) -> SessionBegin:
         while True:
-            beginning = self._present_beginning(place, ahead, state)
+            beginning = self._present_beginning(destination, ahead, state)
             if self.memory.hold_now(size_bytes := _payload_bytes(beginning)):
                 return beginning
             del beginning  # others need the memory, and the journal may change meanwhile
             await self.memory.hold(size_bytes)
 
     def _present_beginning(
-        self, place: AttemptPlace, ahead: list[Entry], state: EagerState | None
+        self, destination: Destination, ahead: list[Entry], state: EagerState | None
     ) -> SessionBegin:
         store, record = self._context.store, self._known_record or self._record()
         first, self._input = self._input, None
@@ -290,7 +292,7 @@ class InvocationRun:
             journal = ahead + read_journal(store, self.invocation, record.entries, len(ahead))
         return SessionBegin(
             self.invocation,
-            place.protocol_version,
+            destination.protocol_version,
             journal,
             b"" if state is None else state.encoded(),
             state is not None and state.is_partial,
@@ -299,7 +301,7 @@ class InvocationRun:
             max(0, self._context.clock.unix_ms() - record.modified_at_ms),
             record.random_seed,
             record.idempotency_key,
-            place.is_bidirectional,
+            destination.is_bidirectional,
             record.target.scope,
             record.limit_key,
         )

@@ -95,7 +95,7 @@ class Sender:
                 await self._write(part)
                 continue
             for number in range(part.pieces):
-                async with self._context.services.memory.pieces.place():
+                async with self._context.services.memory.pieces.slot():
                     piece = read_piece(self._context.store, part.reference, number)
                     await asyncio.sleep(0)
                 await self._write(piece)

@@ -106,7 +106,9 @@ class InvocationSpans:
 def _shows_attempt(record: InvocationRecord) -> bool:
     """An attempt pins a deployment, notes a failure, or suspends. A restart may begin pinned."""
     began_pinned = record.origin is Origin.RESTART_AS_NEW and record.run <= 1
-    return bool(record.events or record.told) or (record.pinned is not None and not began_pinned)
+    return bool(record.events or record.entries_read) or (
+        record.pinned is not None and not began_pinned
+    )
 
 
 def trace_headers(beginning: bytes) -> Headers:

@@ -108,7 +108,7 @@ class Outbox:
         for index, content in enumerate(pieces_of(self._store, value)):
             command = KeepPiece(Piece(value.reference, index, content), sender)
             envelope = Envelope(None, message.partition_key, command, message.at_ms)
-            async with self._window.place():
+            async with self._window.slot():
                 await appender.room()
                 await appender.append(pack([self._term.encode(envelope)]))
 

@@ -80,10 +80,10 @@ _IN_THE_INVOKER: Final = {
 
 
 def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
-    """A row of sys_vqueues or sys_vqueue_entry_status; None for a forgotten invocation."""
+    """A row of sys_vqueues or sys_vqueue_entry_status; None for a hidden invocation."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
-    if record.is_forgotten:
+    if record.is_hidden:
         return None
     runnable_ms = record.start_at_ms or record.created_at_ms
     is_exclusive = record.target.kind.is_exclusive
@@ -268,8 +268,8 @@ def _blocked(resource: str, **details: str | None) -> Values:
 def _first_locked_out(view: View, queue: Queue, object_key: str) -> RawInvocationId | None:
     owner = StateOwner(partition_key_of_id(queue.id), queue.service, object_key, queue.path[0])
     prefix = owner_prefix(INBOX, owner)
-    places = rows_between(view.store, prefix, successor(prefix), INBOX_SEARCHED_MAX)
-    for _, waiting in islice(places, INBOX_SEARCHED_MAX):
+    inbox_rows = rows_between(view.store, prefix, successor(prefix), INBOX_SEARCHED_MAX)
+    for _, waiting in islice(inbox_rows, INBOX_SEARCHED_MAX):
         ticket = read_ticket(view.store, RawInvocationId(waiting))
         if ticket is not None and ticket.queue == queue.key:
             return ticket.id

@@ -25,9 +25,9 @@ from restate_node.protocol.partition.journal_table import (
     EVENT,
     decode_entry,
     decode_event,
-    place_of_entry,
     read_entry,
     read_notification,
+    split_entry_key,
     time_and_size,
 )
 from restate_node.protocol.partition.promise_table import PROMISE, decode_promise
@@ -244,7 +244,7 @@ _UNDESCRIBED: Final = _SMALL_IN_ENTRY | {"raw"}
 
 
 def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
-    invocation, index = place_of_entry(key)
+    invocation, index = split_entry_key(key)
     values: dict[str, Any] = {
         "partition_key": partition_key_of_id(invocation),
         "id": id_text(invocation),
@@ -293,8 +293,8 @@ def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
     if call is None:
         return Called()
     index = read_notification(view.store, invocation, CompletionId(call.id_completion))
-    told = None if index is None else read_entry(view.store, invocation, index)
-    callee = None if told is None else journal_codec.invocation_id(told)
+    notification = None if index is None else read_entry(view.store, invocation, index)
+    callee = None if notification is None else journal_codec.invocation_id(notification)
     schema, defaults = view.services.schema.value, view.services.defaults
     handler = schema.handler(call.service, call.handler, defaults)
     return Called(

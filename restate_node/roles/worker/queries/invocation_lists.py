@@ -21,9 +21,9 @@ from restate_node.protocol.partition.invocation_groups import (
     Order,
     Period,
     Traits,
+    index_entry_of,
     members,
     one_of_each_key,
-    place_of,
 )
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import INVOCATION
@@ -216,18 +216,18 @@ def _one_of_each_key(
     """Read group by group. `after` is the position in the first unfinished group."""
     values = invocation_values if table is SYS_INVOCATION else status_values
     rows: list[list[Any]] = []
-    place = _member(request.after) or Member(0, RawInvocationId(b""))
+    last = _member(request.after) or Member(0, RawInvocationId(b""))
     ended = [(g.number, t, g) for t, g in groups.items() if t.stage is Stage.COMPLETED]
     for number, traits, group in sorted(ended):
-        if number < place.at_ms:
+        if number < last.at_ms:
             continue
-        after = place.invocation if number == place.at_ms else b""
+        after = last.invocation if number == last.at_ms else b""
         for invocation in one_of_each_key(view.store, traits, group, after):
             key = INVOCATION + invocation
             raw = view.store.get(key)
             assert raw is not None, f"the index has {id_text(invocation)}, the table has not"
             row = values(view, key, raw, wanted)
-            assert row is not None, f"the index has {id_text(invocation)}, which is forgotten"
+            assert row is not None, f"the index has {id_text(invocation)}, which is deleted"
             rows.append(table.row(row, request.columns))
             is_due = len(rows) % MEMBERS_AT_ONCE == 0 and (len(rows) >= MEMBERS_MAX or is_late())
             if len(rows) >= request.rows_max or is_due:
@@ -305,28 +305,28 @@ def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, lis
     """The runs that the invoker has begun, by group and status."""
     found: dict[Traits, dict[str, list[Member]]] = {}
     runs = {run.invocation: run for run in view.invoker.begun()}
-    for invocation, traits, created_at_ms in _places(view, groups, set(runs)):
+    for invocation, traits, created_at_ms in _creation_times(view, groups, set(runs)):
         member, status = Member(created_at_ms, invocation), status_of_run(runs[invocation])
         found.setdefault(traits, {}).setdefault(status, []).append(member)
     return found
 
 
-def _places(
+def _creation_times(
     view: View, groups: dict[Traits, Group], left: set[RawInvocationId]
 ) -> Iterator[tuple[RawInvocationId, Traits, int]]:
     """Those of `left` that are in an invoked group, with the group and their time of creation."""
     with_rows: set[Traits] = set()
     for traits, group in groups.items():
         if isinstance(group, InvokedGroup):
-            for invocation in left & group.places.keys():
+            for invocation in left & group.entries.keys():
                 left.remove(invocation)
-                yield invocation, traits, group.places[invocation].created_at_ms
+                yield invocation, traits, group.entries[invocation].created_at_ms
         elif traits.stage is Stage.INVOKED:
             with_rows.add(traits)
     for invocation in left if with_rows else ():
         row = view.store.get(INVOCATION + invocation)
-        if row and (place := place_of(invocation, row)) and place.traits in with_rows:
-            yield invocation, place.traits, place.created_at_ms
+        if row and (entry := index_entry_of(invocation, row)) and entry.traits in with_rows:
+            yield invocation, entry.traits, entry.created_at_ms
 
 
 def _status(table: SqlTable, stage: Stage) -> str:

@@ -73,10 +73,10 @@ class View:
 
 
 def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
-    """A row of sys_invocation; None for a forgotten one."""
+    """A row of sys_invocation; None for a hidden one."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
-    if record.is_forgotten:
+    if record.is_hidden:
         return None
     run = view.invoker.find(invocation)
     values = _stored(invocation, record, wanted)
@@ -93,10 +93,10 @@ def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Val
 
 
 def status_values(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
-    """A row of sys_invocation_status; None for a forgotten one."""
+    """A row of sys_invocation_status; None for a hidden one."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
-    if record.is_forgotten:
+    if record.is_hidden:
         return None
     return _stored(invocation, record, wanted)
 
@@ -285,7 +285,7 @@ def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:
         values["last_attempt_server"] = attempt.server
     if attempt is not None and attempt.awaiting is not None:
         # An SDK may report that it waits for a notification that has already arrived.
-        known = arrivals(view.store, view.services.journal, run.invocation, attempt.told)
+        known = arrivals(view.store, view.services.journal, run.invocation, attempt.entries_read)
         if not is_runnable(attempt.awaiting, known):
             values["last_awaiting_on_future_json"] = _future_json(attempt.awaiting)
     if failure is not None:

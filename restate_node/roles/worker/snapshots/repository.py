@@ -107,7 +107,7 @@ class RepositoryIdentity:
 
 
 @dataclass(frozen=True, slots=True)
-class RepositoryPlace:
+class RepositoryLayout:
     """The prefix of all keys, and how many snapshots of a partition are kept."""
 
     prefix: str = ""
@@ -168,16 +168,16 @@ class SnapshotRepository:
     def __init__(
         self,
         objects: ObjectStore,
-        place: RepositoryPlace,
+        layout: RepositoryLayout,
         identity: RepositoryIdentity,
         *,
         clock: Clock,
         rng: Random,
         tasks: TaskCenter,
     ) -> None:
-        assert place.num_retained >= 1, "at least the newest snapshot is retained"
+        assert layout.num_retained >= 1, "at least the newest snapshot is retained"
         self._objects = objects
-        self._place = place
+        self._layout = layout
         self._identity = identity
         self._clock = clock
         self._rng = rng
@@ -305,7 +305,7 @@ class SnapshotRepository:
                 if done is not None:
                     return done
                 known = () if stored.latest is None else stored.latest.retained
-                kept = (snapshot, *known)[: min(self._place.num_retained, RETAINED_SNAPSHOTS_MAX)]
+                kept = (snapshot, *known)[: min(self._layout.num_retained, RETAINED_SNAPSHOTS_MAX)]
                 latest = LatestSnapshot(
                     owner=owner, node_name=self._identity.node_name, retained=kept
                 )
@@ -511,7 +511,7 @@ class SnapshotRepository:
         return paths
 
     def _key(self, partition: PartitionId, *below: str) -> str:
-        prefix = (self._place.prefix,) if self._place.prefix else ()
+        prefix = (self._layout.prefix,) if self._layout.prefix else ()
         return "/".join((*prefix, str(partition), *below))
 
 

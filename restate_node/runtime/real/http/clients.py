@@ -15,7 +15,7 @@ from email.utils import formatdate
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer, Scope
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.connection_slots import ConnectionSlots
 
 LINGER_S: Final = 5.0
 """The time for a client to read its last bytes after the server has closed the connection."""
@@ -47,7 +47,7 @@ class Clients(Generic[Connection]):
     """The time after which a connection without a request is closed."""
     head_timeout_s: float
     """The time for the rest of a request that has begun, and for the first request in HTTP/2."""
-    connections: ConnectionPlaces[Connection]
+    connections: ConnectionSlots[Connection]
     tasks: set[asyncio.Task[None]] = field(default_factory=set[asyncio.Task[None]], init=False)
     stopping: bool = field(default=False, init=False)
     _date: tuple[int, bytes] = field(default=(0, b""), init=False)

@@ -16,7 +16,7 @@ it. So while a client still sends, only our side is closed, and what arrives is 
 
 Invariants: responses keep the order of their requests; a connection without a request is closed
 after `keep_alive_s`, one with a part of a request after `head_timeout_s`, and the longest idle one
-when another client needs its place; no byte behind a malformed request is interpreted.
+when another client needs its slot; no byte behind a malformed request is interpreted.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ PIPELINED_MAX: Final = 64
 
 @dataclass
 class Http1Clients(Clients["Http1ServerConnection"]):
-    """The connections of one server in HTTP/1.x. If all places are taken by connections with
+    """The connections of one server in HTTP/1.x. If all slots are taken by connections with
     requests, it accepts others, too, and closes them after their response.
     """
 

@@ -72,7 +72,7 @@ class _Protocol(H2Connection):
 
 @dataclass
 class Http2Clients(Clients["Http2ServerConnection"]):
-    """The connections of one server in HTTP/2. If all places are taken by connections with
+    """The connections of one server in HTTP/2. If all slots are taken by connections with
     requests, it refuses others.
     """
 

@@ -14,7 +14,7 @@ A cancellation stops the server in three steps:
     3. It asks the application to answer whatever it can, and cuts the rest.
 
 Invariants: a connection that says nothing is closed after `identify_timeout_ms`; requests and
-connections are bounded, and idle ones give their places to new ones; a stop takes at most `drain_s`
+connections are bounded, and idle ones give their slots to new ones; a stop takes at most `drain_s`
 and twice `stop_grace_s`.
 """
 
@@ -29,7 +29,7 @@ from time import monotonic
 from typing import Final
 
 from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer, Receive, Scope, Send
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.real.http.http1_connection import Http1Clients
 from restate_node.runtime.real.http.http2_connection import Http2Clients
 from restate_node.runtime.real.http.request_count import RequestCount
@@ -152,7 +152,7 @@ class HttpServer:
             error_answer,
             options.keep_alive_ms / 1000,
             options.head_timeout_ms / 1000,
-            ConnectionPlaces(options.http1_connections_max),
+            ConnectionSlots(options.http1_connections_max),
             sharing.pass_on,
         )
         self._http2 = Http2Clients(
@@ -160,7 +160,7 @@ class HttpServer:
             error_answer,
             options.keep_alive_ms / 1000,
             options.head_timeout_ms / 1000,
-            ConnectionPlaces(options.http2_connections_max),
+            ConnectionSlots(options.http2_connections_max),
             name=name,
             streams_max=options.http2_streams_max,
             ping_interval_s=options.ping_interval_ms and options.ping_interval_ms / 1000,

@@ -149,19 +149,19 @@ class FileObjects:
 
     async def get(self, key: str) -> StoredObject | None:
         """A small object and its etag. None if it does not exist."""
-        place = self._place(key)
-        content = await self._run(lambda: self._read(place))
+        local = self._local_path(key)
+        content = await self._run(lambda: self._read(local))
         return None if content is None else StoredObject(content, _etag(content))
 
     async def download(self, key: str, write: Write) -> None:
         """Pass the content to `write`, in order. Raises ObjectMissing, and the exceptions of
         `write`.
         """
-        place = self._place(key)
+        local = self._local_path(key)
         async with self._transfers:
             file = _OpenFile(PIECE_BYTES)
             try:
-                await self._run(lambda: file.hold(self._open(place, key)))
+                await self._run(lambda: file.hold(self._open(local, key)))
                 while await self._run(lambda: file.hand_on(write)):
                     pass
             finally:
@@ -181,8 +181,8 @@ class FileObjects:
 
     async def delete(self, key: str) -> None:
         """Remove an object, and the directories that become empty."""
-        place = self._place(key)
-        await self._locked(lambda: self._remove(place))
+        local = self._local_path(key)
+        await self._locked(lambda: self._remove(local))
 
     async def list_objects(self, prefix: str) -> AsyncGenerator[ListedObject]:
         """The objects whose keys have this prefix, in ascending order."""
@@ -196,14 +196,14 @@ class FileObjects:
     # -- on the loop
 
     async def _write(self, key: str, pieces: Pieces, condition: PutCondition) -> None:
-        place, file = self._place(key), _OpenFile()
+        local, file = self._local_path(key), _OpenFile()
         beside = self._root / UPLOADS / f"{os.getpid()}-{uuid.uuid4().hex}"
         try:
             await self._run(lambda: file.hold(self._create(beside)))
             while await self._run(lambda: file.take_over(pieces)):
                 pass
             await self._run(file.sync)
-            await self._locked(lambda: self._install(beside, place, condition))
+            await self._locked(lambda: self._install(beside, local, condition))
         finally:
             await self._run(lambda: file.discard(beside))
 
@@ -227,7 +227,7 @@ class FileObjects:
                     ) from error
             await asyncio.sleep(LOCK_RETRY_SECONDS)
 
-    def _place(self, key: str) -> Path:
+    def _local_path(self, key: str) -> Path:
         parts = key.split("/")
         if any(part in ("", ".", "..") or "\0" in part for part in parts):
             raise ValueError(f"{key!r} is not the key of an object")
@@ -237,10 +237,10 @@ class FileObjects:
 
     # -- on a thread
 
-    def _check_inside(self, place: Path) -> None:
+    def _check_inside(self, local: Path) -> None:
         """Resolve the path of an object. A symbolic link must not lead out of the directory."""
-        if not place.resolve().is_relative_to(self._root.resolve()):
-            raise ObjectStoreDenied(f"{place} leads out of {self._root}: remove the symbolic link")
+        if not local.resolve().is_relative_to(self._root.resolve()):
+            raise ObjectStoreDenied(f"{local} leads out of {self._root}: remove the symbolic link")
 
     def _check_root(self) -> None:
         if not self._root.is_dir():
@@ -249,24 +249,24 @@ class FileObjects:
                 "change worker.snapshots.destination"
             )
 
-    def _open(self, place: Path, key: str) -> int:
-        with _mapped_errors(f"read {place}"):
+    def _open(self, local: Path, key: str) -> int:
+        with _mapped_errors(f"read {local}"):
             self._check_root()
-            self._check_inside(place)
+            self._check_inside(local)
             try:
-                return os.open(place, os.O_RDONLY | os.O_CLOEXEC)
+                return os.open(local, os.O_RDONLY | os.O_CLOEXEC)
             except (FileNotFoundError, NotADirectoryError) as error:
                 raise ObjectMissing(f"there is no object {key} in {self._root}") from error
 
-    def _read(self, place: Path) -> bytes | None:
+    def _read(self, local: Path) -> bytes | None:
         try:
-            descriptor = self._open(place, place.name)
+            descriptor = self._open(local, local.name)
         except ObjectMissing:
             return None
-        with _mapped_errors(f"read {place}"), os.fdopen(descriptor, "rb") as file:
+        with _mapped_errors(f"read {local}"), os.fdopen(descriptor, "rb") as file:
             content = file.read(SMALL_OBJECT_BYTES_MAX + 1)
         if len(content) > SMALL_OBJECT_BYTES_MAX:
-            raise ValueError(f"{place} is larger than {SMALL_OBJECT_BYTES_MAX} bytes: not small")
+            raise ValueError(f"{local} is larger than {SMALL_OBJECT_BYTES_MAX} bytes: not small")
         return content
 
     def _create(self, beside: Path) -> int:
@@ -307,32 +307,32 @@ class FileObjects:
             finally:
                 os.close(descriptor)
 
-    def _install(self, beside: Path, place: Path, condition: PutCondition) -> None:
+    def _install(self, beside: Path, local: Path, condition: PutCondition) -> None:
         """Compare, then rename. The caller holds the lock."""
-        self._check_inside(place)
-        self._check_condition(place, condition)
-        make_directory(place.parent)
-        beside.replace(place)
-        sync_directory(place.parent)
+        self._check_inside(local)
+        self._check_condition(local, condition)
+        make_directory(local.parent)
+        beside.replace(local)
+        sync_directory(local.parent)
 
-    def _check_condition(self, place: Path, condition: PutCondition) -> None:
+    def _check_condition(self, local: Path, condition: PutCondition) -> None:
         match condition:
             case IfAbsent():
-                if os.path.lexists(place):
-                    raise PreconditionFailed(f"{place} exists already; read it again")
+                if os.path.lexists(local):
+                    raise PreconditionFailed(f"{local} exists already; read it again")
             case IfMatches(etag):
-                content = self._read(place)
+                content = self._read(local)
                 if content is None or _etag(content) != etag:
-                    raise PreconditionFailed(f"{place} has changed; read it again")
+                    raise PreconditionFailed(f"{local} has changed; read it again")
             case Unconditional():
                 pass
 
-    def _remove(self, place: Path) -> None:
-        self._check_inside(place.parent)
+    def _remove(self, local: Path) -> None:
+        self._check_inside(local.parent)
         with suppress(FileNotFoundError, NotADirectoryError):
-            place.unlink()
-            sync_directory(place.parent)
-        for parent in place.relative_to(self._root).parents[:-1]:
+            local.unlink()
+            sync_directory(local.parent)
+        for parent in local.relative_to(self._root).parents[:-1]:
             try:
                 (self._root / parent).rmdir()
             except OSError:
@@ -354,11 +354,11 @@ class FileObjects:
         for directory, _, names in os.walk(start):
             if Path(directory) == reserved[0]:
                 continue
-            for place in (Path(directory, name) for name in names):
+            for local in (Path(directory, name) for name in names):
                 with suppress(FileNotFoundError):
-                    if place not in reserved:
-                        key = place.relative_to(self._root).as_posix()
-                        yield ListedObject(key, place.stat().st_size)
+                    if local not in reserved:
+                        key = local.relative_to(self._root).as_posix()
+                        yield ListedObject(key, local.stat().st_size)
 
 
 def _etag(content: bytes) -> str:

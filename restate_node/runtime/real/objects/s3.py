@@ -101,10 +101,10 @@ class S3Objects:
 
     async def get(self, key: str) -> StoredObject | None:
         """A small object and its etag. None if it does not exist."""
-        place = self._place(key)
+        location = self._location(key)
 
         async def call(client: Client) -> StoredObject | None:
-            answer = await client.get_object(**place)
+            answer = await client.get_object(**location)
             async with answer["Body"] as body:
                 if answer["ContentLength"] > SMALL_OBJECT_BYTES_MAX:
                     return None
@@ -122,7 +122,7 @@ class S3Objects:
         """Pass the content to `write`, in order. Raises ObjectMissing, and the exceptions of
         `write`.
         """
-        reading = _Reading(self._place(key))
+        reading = _Reading(self._location(key))
         try:
             while chunk := await self._request(f"read {self._name(key)}", reading.piece):
                 reading.advance(len(chunk))
@@ -161,10 +161,10 @@ class S3Objects:
         )
 
     async def _put(self, key: str, content: io.BytesIO, condition: PutCondition) -> str:
-        place = self._place(key) | _condition_fields(condition)
+        location = self._location(key) | _condition_fields(condition)
 
         async def call(client: Client) -> str:
-            answer = await client.put_object(**place, **_body_fields(content))
+            answer = await client.put_object(**location, **_body_fields(content))
             return _field(answer, "ETag")
 
         try:
@@ -174,10 +174,10 @@ class S3Objects:
 
     async def upload(self, key: str, pieces: Pieces) -> None:
         """Write an object of any size. It is visible only when it is complete."""
-        place, source = self._place(key), _PartSource(pieces)
+        location, source = self._location(key), _PartSource(pieces)
         await self._next_part(source)
         if not source.ended:
-            await self._upload_parts(key, place, source)
+            await self._upload_parts(key, location, source)
             return
         try:
             await self._put(key, source.take(), Unconditional())
@@ -186,10 +186,10 @@ class S3Objects:
 
     async def delete(self, key: str) -> None:
         """Remove an object if it exists."""
-        place = self._place(key)
+        location = self._location(key)
         try:
             await self._request(
-                f"delete {self._name(key)}", lambda client: client.delete_object(**place)
+                f"delete {self._name(key)}", lambda client: client.delete_object(**location)
             )
         except ObjectMissing:
             return
@@ -225,26 +225,26 @@ class S3Objects:
 
     # -- parts
 
-    async def _upload_parts(self, key: str, place: dict[str, Any], source: _PartSource) -> None:
+    async def _upload_parts(self, key: str, location: dict[str, Any], source: _PartSource) -> None:
         doing = f"upload {self._name(key)}"
         try:
             created = await self._request(
-                doing, lambda client: client.create_multipart_upload(**place)
+                doing, lambda client: client.create_multipart_upload(**location)
             )
         except BaseException:
             self._parts.release()
             raise
-        place = place | {"UploadId": _field(created, "UploadId")}
+        location = location | {"UploadId": _field(created, "UploadId")}
         try:
-            etags = await self._send_parts(doing, place, source)
-            await self._complete(doing, place, etags, source.size_bytes)
+            etags = await self._send_parts(doing, location, source)
+            await self._complete(doing, location, etags, source.size_bytes)
         except BaseException:
             # Abort even if cancelled: the wait is short, and leftover parts cost money.
-            await self._abort(doing, place)
+            await self._abort(doing, location)
             raise
 
     async def _send_parts(
-        self, doing: str, place: dict[str, Any], source: _PartSource
+        self, doing: str, location: dict[str, Any], source: _PartSource
     ) -> dict[int, str]:
         """Each part holds a memory permit from its gathering until the service has it. Only its
         task refers to it; otherwise it would stay in memory for the whole upload.
@@ -252,7 +252,9 @@ class S3Objects:
         etags: dict[int, str] = {}
 
         def begin(group: asyncio.TaskGroup, number: int) -> None:
-            sending = group.create_task(self._send_part(doing, place, number, source.take(), etags))
+            sending = group.create_task(
+                self._send_part(doing, location, number, source.take(), etags)
+            )
             # Not in a `finally` of the task: one that is cancelled before it starts has none.
             sending.add_done_callback(lambda _: self._parts.release())
 
@@ -276,13 +278,13 @@ class S3Objects:
     async def _send_part(
         self,
         doing: str,
-        place: dict[str, Any],
+        location: dict[str, Any],
         number: int,
         part: io.BytesIO,
         etags: dict[int, str],
     ) -> None:
         async def call(client: Client) -> str:
-            answer = await client.upload_part(**place, PartNumber=number, **_body_fields(part))
+            answer = await client.upload_part(**location, PartNumber=number, **_body_fields(part))
             return _field(answer, "ETag")
 
         etags[number] = await self._request(doing, call)
@@ -297,26 +299,26 @@ class S3Objects:
             raise
 
     async def _complete(
-        self, doing: str, place: dict[str, Any], etags: dict[int, str], size_bytes: int
+        self, doing: str, location: dict[str, Any], etags: dict[int, str], size_bytes: int
     ) -> None:
         parts = [{"PartNumber": number, "ETag": etags[number]} for number in sorted(etags)]
         upload = {"Parts": parts}
         try:
             await self._request(
                 doing,
-                lambda client: client.complete_multipart_upload(**place, MultipartUpload=upload),
+                lambda client: client.complete_multipart_upload(**location, MultipartUpload=upload),
             )
         except ObjectMissing:
             # No such upload: an earlier attempt, whose answer was lost, may have completed it.
-            there = {"Bucket": place["Bucket"], "Key": place["Key"]}
+            there = {"Bucket": location["Bucket"], "Key": location["Key"]}
             found = await self._request(doing, lambda client: client.head_object(**there))
             if found["ContentLength"] != size_bytes:
                 raise
 
-    async def _abort(self, doing: str, place: dict[str, Any]) -> None:
+    async def _abort(self, doing: str, location: dict[str, Any]) -> None:
         try:
             async with asyncio.timeout(ABORT_SECONDS_MAX):
-                await self._client.run(lambda client: client.abort_multipart_upload(**place))
+                await self._client.run(lambda client: client.abort_multipart_upload(**location))
         except Exception as error:
             logger.info("upload parts not deleted", upload=doing, reason=str(error))
 
@@ -338,7 +340,7 @@ class S3Objects:
             await asyncio.sleep(self._retry.backoff.pause_s(attempt - 1, self._rng))
             attempt += 1
 
-    def _place(self, key: str) -> dict[str, Any]:
+    def _location(self, key: str) -> dict[str, Any]:
         if not key or any(part in ("", ".", "..") for part in key.split("/")):
             raise ValueError(f"{key!r} is not the key of an object")
         return {"Bucket": self._bucket, "Key": key}
@@ -385,8 +387,8 @@ class _PartSource:
 class _Reading:
     """The download of one object. Lives on the client's loop, except for `advance`."""
 
-    def __init__(self, place: dict[str, Any]) -> None:
-        self._place = place
+    def __init__(self, location: dict[str, Any]) -> None:
+        self._location = location
         self._body: Any = None
         self._etag: str | None = None
         self._size_bytes = 0
@@ -420,12 +422,12 @@ class _Reading:
 
     async def _open(self, client: Client) -> None:
         if self._etag is None:
-            answer = await client.get_object(**self._place)
+            answer = await client.get_object(**self._location)
             self._size_bytes = _field(answer, "ContentLength")
             self._etag = _field(answer, "ETag")
         else:
             rest = {"Range": f"bytes={self._position}-", "IfMatch": self._etag}
-            answer = await client.get_object(**self._place, **rest)
+            answer = await client.get_object(**self._location, **rest)
         self._body = answer["Body"]
 
     async def _read(self) -> bytes:
@@ -434,7 +436,7 @@ class _Reading:
         while len(read) < wanted:
             some = await self._body.read(wanted - len(read))
             if not some:
-                raise ObjectStoreUnavailable(f"{self._place['Key']}: the answer ended early")
+                raise ObjectStoreUnavailable(f"{self._location['Key']}: the answer ended early")
             read += some
         return bytes(read)
 

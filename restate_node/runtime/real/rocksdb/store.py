@@ -20,8 +20,8 @@ The binding has traps that lose data without an error; each was reproduced, each
 
 **Families.** With a write-ahead log a family is a column family: the log keeps them in step.
 Without one, column families are flushed one after the other, and a crash in between leaves half of
-a batch behind. So a store without a log keeps its families in one column family, told apart by the
-first byte of the key; what is flushed of it is always a prefix of its history. Both are a pair
+a batch behind. So a store without a log keeps its families in one column family, distinguished by
+the first byte of the key; what is flushed of it is always a prefix of its history. Both are a pair
 (prefix, column), and the code below does not ask which.
 
     with a log       "data" ─ ("", column "data")       "metadata" ─ ("", column "metadata")
@@ -165,7 +165,7 @@ class RocksStore:
         path: PurePath,
         options: StoreOptions,
         memory: StoreMemory,
-        place_of: Callable[[str], Path] = Path,
+        local_path: Callable[[str], Path] = Path,
         synced: Callable[[], None] = lambda: None,
     ) -> None:
         """Open or create; blocks for a few fsyncs. Raises StoreError, StoreLocked.
@@ -178,7 +178,7 @@ class RocksStore:
         self._path = Path(path)
         self._options = options
         self._memory = memory
-        self._place_of = place_of
+        self._local_path = local_path
         self._synced = synced
         self._write_options = write_options(logged=options.write_ahead_log)
         self._without_log = write_options(logged=False)
@@ -349,7 +349,7 @@ class RocksStore:
 
         The memory is flushed first: making the checkpoint holds the interpreter, flushing does not.
         """
-        directory = self._place_of(path)
+        directory = self._local_path(path)
         await self._in_thread(self._flush_families)
         await self._in_thread(lambda: self._make_checkpoint(directory))
 

@@ -36,7 +36,7 @@ KEEP_ALIVE_SECONDS: Final = 60
 
 Client: TypeAlias = Any
 """aiobotocore makes the client's methods at run time; no type describes them."""
-Place: TypeAlias = tuple[str, str | None]
+RegionAndRole: TypeAlias = tuple[str, str | None]
 """A region, and the role to assume."""
 
 
@@ -67,7 +67,9 @@ class LambdaClients:
     """A bounded cache of clients, by region and role."""
 
     options: LambdaOptions
-    _opened: dict[Place, _Opened] = field(init=False, default_factory=dict[Place, _Opened])
+    _opened: dict[RegionAndRole, _Opened] = field(
+        init=False, default_factory=dict[RegionAndRole, _Opened]
+    )
     """The clients in the order of their last use."""
     _opening: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
     _session: Any = field(init=False, default=None)
@@ -77,13 +79,13 @@ class LambdaClients:
         """A client that stays open within the context. Raises NoRoom, and the exceptions of AWS's
         library.
         """
-        place = (region, role)
+        key = (region, role)
         async with self._opening:
-            opened = self._opened.pop(place, None)
+            opened = self._opened.pop(key, None)
             if opened is None:
                 await self._make_room()
                 opened = await self._open(region, role)
-            self._opened[place] = opened
+            self._opened[key] = opened
             opened.users += 1
         try:
             yield opened.client
@@ -99,7 +101,7 @@ class LambdaClients:
     async def _make_room(self) -> None:
         if len(self._opened) < CLIENTS_MAX:
             return
-        idle = next((place for place, opened in self._opened.items() if not opened.users), None)
+        idle = next((key for key, opened in self._opened.items() if not opened.users), None)
         if idle is None:
             raise NoRoom(f"{CLIENTS_MAX} regions and roles are in use at a time")
         await self._opened.pop(idle).resources.aclose()

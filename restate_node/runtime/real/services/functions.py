@@ -4,7 +4,7 @@
                     └────── on the thread of AWS ──────┘
 
 A request is sent whole and so is a response: the service is one that answers requests one by one.
-Nothing is repeated here. A function cannot be told to stop: `abort` only forgets it.
+Nothing is repeated here. A function cannot be stopped: `abort` only forgets it.
 
 AWS limits what goes in and out to 6 MiB of JSON, in which bodies are base64: 4.5 MiB. A function
 that accepts zstd gets large requests compressed, and may compress its responses.

@@ -3,7 +3,7 @@
     stream ─▶ a connection with room?  ─ yes ─▶ open there
                   │ no
                   ├─ enough being opened for those who wait? ─ no, and below the limit ─▶ open one
-                  └─ wait in line until a place, a connection or a failure is there ─▶ look again
+                  └─ wait in line until a slot, a connection or a failure is there ─▶ look again
 
 A caller that needs a connection opens it in its own task: nothing runs in the background. The line
 holds a future for each waiting caller. A woken caller looks for room again; if it was cancelled, it
@@ -16,7 +16,7 @@ Invariants
     1. At most `connections_max` connections, `waiting_exchanges_max` in line; one more is refused.
     2. If a connection cannot be opened, each caller that waited for it gets one error. They keep
        waiting if the service is only slow: its other connections have had room meanwhile.
-    3. A place is never lost: cancelled, failed, or served, the next in line is woken.
+    3. A slot is never lost: cancelled, failed, or served, the next in line is woken.
 
 Driven by `transport`.
 """
@@ -44,8 +44,8 @@ from restate_node.runtime.services import (
 )
 from restate_node.types import metrics
 
-PLACES_OPENING_MAX: Final = 256
-"""The places for exchanges on all connections that are being opened."""
+SLOTS_OPENING_MAX: Final = 256
+"""The slots for exchanges on all connections that are being opened."""
 WOKEN_AT_ONCE_MAX: Final = 32
 """A new connection gets this many waiting callers in each turn of the loop."""
 
@@ -131,10 +131,10 @@ class ServicePool:
 
     def _another_is_needed(self) -> bool:
         count = len(self._connections) + self._opening_count
-        # A caller that opens a connection takes a place on it, too.
+        # A caller that opens a connection takes a slot on it, too.
         looking = len(self._line) + self._opening_count
         enough = self._opening_count * self._capacity
-        has_room = count < self._options.connections_max and enough < PLACES_OPENING_MAX
+        has_room = count < self._options.connections_max and enough < SLOTS_OPENING_MAX
         return has_room and looking >= enough
 
     async def _open_connection(self) -> None:
@@ -170,30 +170,30 @@ class ServicePool:
         """Fail all callers in line, unless another connection is being opened for them."""
         if self._opening_count:
             return
-        for place in self._line:
-            if not place.done():
-                place.set_exception(self.peer.unreachable(error.cause, error.detail))
+        for waiter in self._line:
+            if not waiter.done():
+                waiter.set_exception(self.peer.unreachable(error.cause, error.detail))
         self._line.clear()
 
     async def _wait_in_line(self, *, first: bool) -> None:
         if len(self._line) >= self._options.waiting_exchanges_max:
             detail = f"{len(self._line)} exchanges wait for a connection; retry later"
             raise self.peer.unreachable(FailureCause.OVERLOADED, detail)
-        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._line[place] = None
-        self._line.move_to_end(place, last=not first)
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._line[waiter] = None
+        self._line.move_to_end(waiter, last=not first)
         try:
-            await place
+            await waiter
         except asyncio.CancelledError:
-            self._line.pop(place, None)
-            if place.done() and not place.cancelled():
+            self._line.pop(waiter, None)
+            if waiter.done() and not waiter.cancelled():
                 # This caller was woken and cancelled in one turn: wake the next instead.
                 self._wake_next()
             raise
 
     def _wake_next(self) -> None:
         while self._line:
-            place, _ = self._line.popitem(last=False)
-            if not place.done():
-                place.set_result(None)
+            waiter, _ = self._line.popitem(last=False)
+            if not waiter.done():
+                waiter.set_result(None)
                 return

@@ -45,7 +45,7 @@ class ServiceTransportOptions:
     connections_max: int = 512
     """Per address."""
     waiting_exchanges_max: int = 32_000
-    """Per address: those that wait for a place on a connection. It exceeds the number of
+    """Per address: those that wait for a slot on a connection. It exceeds the number of
     invocations that a node runs at a time, so no attempt fails because others wait."""
     streams_max: int = 128
     """Exchanges at a time on one HTTP/2 connection, unless the peer wants fewer."""
@@ -266,7 +266,7 @@ class PoolSide(Protocol):
     """The callbacks of a pool for its connections."""
 
     def room_changed(self) -> None:
-        """A place may have become free."""
+        """A slot may have become free."""
         ...
 
     def connection_closed(self, connection: ServiceConnection) -> None:

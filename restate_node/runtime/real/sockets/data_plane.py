@@ -369,7 +369,7 @@ class DataPlane:
             )
         except (OSError, ValueError) as error:
             raise Unreachable(f"cannot resolve {address}: {error}") from error
-        return addresses_of(address, [str(place[0]) for *_, place in found])
+        return addresses_of(address, [str(socket_address[0]) for *_, socket_address in found])
 
     async def connect(
         self, address: str, lane: Swimlane, receiver: FrameReceiver

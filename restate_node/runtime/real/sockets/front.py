@@ -1,4 +1,4 @@
-"""A TCP port with two kinds of clients, told apart by their first bytes. The fabric port is one:
+"""A TCP port with two kinds of clients, distinguished by their first bytes. The fabric port is one:
 nodes, operators and monitoring all come in there. The ports of `http.server` are others.
 
     accept ─▶ TLS, if the client begins with it
@@ -27,7 +27,7 @@ from typing import TypeAlias, cast
 
 import structlog
 
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 from restate_node.runtime.real.sockets.listener import Listener, Openings, PassOn, listen
 from restate_node.runtime.real.sockets.tls import TlsPort, certificate_names
@@ -88,7 +88,7 @@ class Front:
         self._tls = tls
         self._pass_on = pass_on
         self._listener: Listener | None = None
-        self._unidentified = ConnectionPlaces[asyncio.Transport](self.options.unidentified_max)
+        self._unidentified = ConnectionSlots[asyncio.Transport](self.options.unidentified_max)
         self._bound: ListenAddress | None = None
         self.handed_over_count = 0
         self.started = asyncio.Event()

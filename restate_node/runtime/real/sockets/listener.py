@@ -25,7 +25,7 @@ from typing import Final, TypeAlias
 
 import structlog
 
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 from restate_node.runtime.real.sockets.keep_alive import keep_alive
 from restate_node.runtime.real.sockets.tls import PlaintextRefused, TlsPort
@@ -80,7 +80,7 @@ class Listener:
         self._pass_on = pass_on
         openings = openings or Openings()
         self._timeout_s = openings.timeout_s
-        self._opening = ConnectionPlaces[asyncio.Task[None]](openings.count_max)
+        self._opening = ConnectionSlots[asyncio.Task[None]](openings.count_max)
         self._openings_max = openings.count_max
         self.accepted_s = -math.inf
         self._warned_s = -math.inf
@@ -207,8 +207,8 @@ async def listen(address: ListenAddress, backlog_max: int) -> list[socket.socket
         found = await asyncio.get_running_loop().getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-        for family, place in dict.fromkeys((info[0], info[4][:2]) for info in found):
-            sockets.append(socket.create_server(place, family=family, backlog=backlog_max))
+        for family, socket_address in dict.fromkeys((info[0], info[4][:2]) for info in found):
+            sockets.append(socket.create_server(socket_address, family=family, backlog=backlog_max))
             sockets[-1].setblocking(False)
             keep_alive(sockets[-1], KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS)
     except OSError as error:

@@ -89,7 +89,7 @@ def _readable(span: Span, resource: Resource) -> ReadableSpan:
         parent=None if links else cause,
         resource=resource,
         attributes=_shortened(attributes),
-        events=[Event(name, _shortened(told), at * _NS_PER_MS) for name, at, told in span.events],
+        events=[Event(name, _shortened(facts), at * _NS_PER_MS) for name, at, facts in span.events],
         links=links,
         kind=_KINDS.get(span.step, api.SpanKind.INTERNAL),
         status=_status(span),

@@ -40,7 +40,7 @@ class FakeWorker:
     goes_on: bool = False
     """If ordered to follow, it continues to lead until another node does."""
     leads: dict[PartitionId, bool] = field(default_factory=dict[PartitionId, bool])
-    told: dict[PartitionId, bool] = field(default_factory=dict[PartitionId, bool])
+    instructed: dict[PartitionId, bool] = field(default_factory=dict[PartitionId, bool])
     """To lead, or to follow."""
     heard: int = 0
 
@@ -56,7 +56,7 @@ class FakeWorker:
         epoch = self.epoch(partition)
         return ProcessorStatus(
             partition,
-            RunMode.LEADER if self.told.get(partition, lead) else RunMode.FOLLOWER,
+            RunMode.LEADER if self.instructed.get(partition, lead) else RunMode.FOLLOWER,
             RunMode.LEADER if lead else RunMode.FOLLOWER,
             DetailedRunMode.LEADER if lead else DetailedRunMode.FOLLOWER,
             ReplayStatus.ACTIVE,
@@ -79,7 +79,7 @@ class FakeWorker:
                 self.leads.pop(partition, None)
                 continue
             lead = assignment.target_leader == self.host.me
-            self.told[partition] = lead
+            self.instructed[partition] = lead
             if lead and not self.leads.get(partition):
                 self.claim(partition)
             self.leads[partition] = lead or (self.goes_on and self.leads.get(partition, False))
@@ -216,11 +216,11 @@ def test_nothing_is_said_or_written_when_nothing_changes() -> None:
         cluster = started(loop, 3, 6, 2)
         await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
         await cluster.world.eventually(lambda: loop.time() > 15, 20)
-        told = [worker.heard for worker in cluster.workers.values()]
+        before = [worker.heard for worker in cluster.workers.values()]
         writes, events = cluster.store.writes, len(cluster.controllers[1].events)
         leaders = cluster.leaders()
         await cluster.world.eventually(lambda: loop.time() > 45, 40)
-        assert [worker.heard for worker in cluster.workers.values()] == told
+        assert [worker.heard for worker in cluster.workers.values()] == before
         assert cluster.store.writes == writes
         assert len(cluster.controllers[1].events) == events
         assert cluster.leaders() == leaders
@@ -291,7 +291,7 @@ def test_new_life_that_leads_already_is_wanted_to_lead() -> None:
         cluster.liveness.set(life(2, 2), Believed.SUSPECT)
         await cluster.world.eventually(lambda: loop.time() > 8, 9)
         cluster.up(2, generation=2)
-        await cluster.world.eventually(lambda: worker.told.get(partition, False), 5)
+        await cluster.world.eventually(lambda: worker.instructed.get(partition, False), 5)
 
     simulate(7, scenario)
 
@@ -342,7 +342,7 @@ def test_missing_metadata_store_delays_placement_and_ends_nothing() -> None:
     simulate(5, scenario)
 
 
-def test_worker_that_forgot_is_told_again() -> None:
+def test_worker_that_forgot_is_instructed_again() -> None:
     """Goal: instructions are repeated until the reports match. Method: a worker accepts and does
     nothing at first.
     """
@@ -385,7 +385,7 @@ def test_pinned_leader_moves_after_resync() -> None:
         except NotController as error:
             assert str(error) == "Not the cluster controller leader"
         else:
-            raise AssertionError("only the controller may be told")
+            raise AssertionError("only the controller may be instructed")
 
     simulate(7, scenario)
 

@@ -351,7 +351,7 @@ def test_cluster_state_waits_for_the_first_round() -> None:
     bench(scenario)
 
 
-def test_forced_seal_ends_the_log_where_it_is_told() -> None:
+def test_forced_seal_ends_the_log_where_it_is_asked_to() -> None:
     """Goal: an operator's LSN is the tail, whatever the loglet holds. An invalid LSN is refused.
 
     How: five records, a forced end in their middle and one beyond them, appends afterwards.

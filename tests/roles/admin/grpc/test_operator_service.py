@@ -180,15 +180,15 @@ async def test_plans_need_the_metadata_store() -> None:
 
 
 @pytest.mark.parametrize("subject", ["log_id", "partition_id"])
-async def test_events_are_told(subject: str) -> None:
+async def test_events_are_reported(subject: str) -> None:
     """Goal: an event shows all recorded details of a decision, and the node that made it."""
     service = Bench().service
-    told = (await service.get_events(messages.GetEventsRequest(**{subject: 0}))).events
-    assert [(e.at_ms, e.node, e.decision, e.reason) for e in told] == [
+    reported = (await service.get_events(messages.GetEventsRequest(**{subject: 0}))).events
+    assert [(e.at_ms, e.node, e.decision, e.reason) for e in reported] == [
         (7, "N1:1", "moved", "it was better")
     ]
-    assert dict(told[0].inputs) == {"replication": "{node: 2}"}
-    assert list(told[0].alternatives) == ["N3: behind"]
+    assert dict(reported[0].inputs) == {"replication": "{node: 2}"}
+    assert list(reported[0].alternatives) == ["N3: behind"]
     assert not (await service.get_events(messages.GetEventsRequest(**{subject: 5}))).events
 
 

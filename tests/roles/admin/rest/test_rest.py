@@ -32,11 +32,11 @@ def state(**fields: Any) -> bytes:
 async def test_health_and_version(bench: Bench, prefix: str) -> None:
     """Goal: what load balancers and the CLI ask first, with and without the API's version."""
     assert (await bench.call("GET", f"{prefix}/health")).status == 200
-    told = (await bench.call("GET", f"{prefix}/version")).json
-    assert (told["version"], told["ingress_endpoint"]) == ("1.7.12", "http://ingress:8080/")
-    assert told["restate_node_version"] == "1.2.3"
-    assert told["features"] == {"protocol_v7": True}
-    assert (told["min_admin_api_version"], told["max_admin_api_version"]) == (2, 5)
+    reported = (await bench.call("GET", f"{prefix}/version")).json
+    assert (reported["version"], reported["ingress_endpoint"]) == ("1.7.12", "http://ingress:8080/")
+    assert reported["restate_node_version"] == "1.2.3"
+    assert reported["features"] == {"protocol_v7": True}
+    assert (reported["min_admin_api_version"], reported["max_admin_api_version"]) == (2, 5)
 
 
 async def test_a_full_disk_is_reported(bench: Bench) -> None:
@@ -98,8 +98,8 @@ async def test_cluster_health(bench: Bench) -> None:
     standby = member(2)
     voting = replace(member(1), metadata_server_state=MetadataServerState.MEMBER)
     bench.cache.install(MetadataKind.NODES_CONFIGURATION, members(voting, standby))
-    told = (await bench.call("GET", "/cluster-health")).json
-    assert told == {"cluster_name": "test", "metadata_cluster_health": {"members": [1]}}
+    reported = (await bench.call("GET", "/cluster-health")).json
+    assert reported == {"cluster_name": "test", "metadata_cluster_health": {"members": [1]}}
 
 
 async def test_kafka_paths_name_the_command(bench: Bench) -> None:

@@ -46,10 +46,10 @@ async def test_registration(bench: Bench) -> None:
     reply = await bench.post(
         "/deployments", uri="http://HOST:9080", additional_headers={"X-A": "b"}, metadata={"m": "n"}
     )
-    told = reply.json
-    assert reply.status == 201 and reply.headers["location"] == f"deployments/{told['id']}"
-    assert told["id"].startswith("dp_1") and told["sdk_version"] == "sdk/1"
-    assert {known["name"]: known["revision"] for known in told["services"]} == {
+    reported = reply.json
+    assert reply.status == 201 and reply.headers["location"] == f"deployments/{reported['id']}"
+    assert reported["id"].startswith("dp_1") and reported["sdk_version"] == "sdk/1"
+    assert {known["name"]: known["revision"] for known in reported["services"]} == {
         "Greeter": 1, "Counter": 1, "Signup": 1,
     }  # fmt: skip
     (address, head), *more = bench.endpoints.asked
@@ -59,10 +59,10 @@ async def test_registration(bench: Bench) -> None:
         "accept": ACCEPT, "x-a": "b",
     }  # fmt: skip
     again = await bench.post("/deployments", uri=URI)
-    assert again.status == 200 and again.json["id"] == told["id"]
+    assert again.status == 200 and again.json["id"] == reported["id"]
     stored = decode_schema(bench.store.values["schema_registry"].data)
     assert stored == bench.cache.schema.value and stored.version == 1
-    deployment = stored.deployments[told["id"]]
+    deployment = stored.deployments[reported["id"]]
     assert (deployment.additional_headers, deployment.metadata) == ({"x-a": "b"}, {"m": "n"})
 
 
@@ -523,8 +523,10 @@ async def test_bulk_delete(bench: Bench) -> None:
     for ids in ([first, "nonsense"], [first] * 1001, None):
         (await bench.post(path, deployment_ids=ids, force=True)).refused(400)
     assert (await bench.post(path, deployment_ids=[])).json == {"succeeded": [], "failed": []}
-    told = (await bench.post(path, deployment_ids=[second, UNKNOWN, first, first], force=True)).json
-    assert told["succeeded"] == [second, first]
-    assert [failed["deployment_id"] for failed in told["failed"]] == [UNKNOWN]
+    reported = (
+        await bench.post(path, deployment_ids=[second, UNKNOWN, first, first], force=True)
+    ).json
+    assert reported["succeeded"] == [second, first]
+    assert [failed["deployment_id"] for failed in reported["failed"]] == [UNKNOWN]
     schema = bench.cache.schema.value
     assert (list(schema.deployments), schema.version) == ([kept], before + 1)

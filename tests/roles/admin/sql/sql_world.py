@@ -35,26 +35,26 @@ HERE = Path(__file__).parent
 CAPTURED_ROWS: Mapping[str, list[dict[str, Any]]] = json.loads(
     (HERE / "captured_rows.json").read_text()
 )
-"""By table, as a Restate 1.7 node told them in JSON."""
+"""By table, as a Restate 1.7 node returned them in JSON."""
 CAPTURED_QUERIES: list[dict[str, str]] = json.loads((HERE / "captured_queries.json").read_text())
 """What the `restate` command asked that node, with the command line that made it ask."""
 PROCESSES = QueryProcesses(partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES))
 """For all tests, because a start takes a second. The processes end with pytest."""
 
 
-def stored(column: Column, told: Any) -> Any:
+def stored(column: Column, shown: Any) -> Any:
     """Convert a JSON value to the value that a row stores."""
-    if told is None:
+    if shown is None:
         return None
     match column.type:
         case ColumnType.TIME:
-            return round(datetime.fromisoformat(told).timestamp() * 1000)
+            return round(datetime.fromisoformat(shown).timestamp() * 1000)
         case ColumnType.DURATION:
-            return int(told.removeprefix("PT").removesuffix("S")) * 1000
+            return int(shown.removeprefix("PT").removesuffix("S")) * 1000
         case ColumnType.BYTES:
-            return bytes.fromhex(told)
+            return bytes.fromhex(shown)
         case _:
-            return told
+            return shown
 
 
 def captured_rows(table: SqlTable) -> list[list[Any]]:

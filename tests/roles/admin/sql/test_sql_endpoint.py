@@ -121,7 +121,9 @@ async def test_arrow_for_all_others(accept: str) -> None:
     ],
 )
 @pytest.mark.parametrize("accept", ["application/json", "*/*"])
-async def test_failures_are_told_in_json(body: bytes, status: int, text: str, accept: str) -> None:
+async def test_failures_are_reported_in_json(
+    body: bytes, status: int, text: str, accept: str
+) -> None:
     """Goal: whatever a client accepts, it reads why. How: table."""
     found = await ask(engine_of(CapturedRows()), body, accept)
     assert found[:2] == (status, "application/json")

@@ -37,9 +37,9 @@ def test_a_large_argument_is_sent_while_it_is_read(
     async def main(world: World) -> None:
         async def wait(ctx: Conversation) -> bytes:
             assert ctx.argument == b"".join(pieces)
-            told = await ctx.signal("go")
-            assert isinstance(told, Success)
-            return told.value
+            reported = await ctx.signal("go")
+            assert isinstance(reported, Success)
+            return reported.value
 
         play = Playground(world, {"Greeter/wait": wait})
         world.services.options = SimServiceOptions(window_bytes=5000, backlog_bytes_low=500)

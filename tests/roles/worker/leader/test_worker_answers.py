@@ -23,7 +23,7 @@ def test_what_nothing_retains_is_gone_for_all_others(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        told: list[dict[str, str]] = []
+        heads: list[dict[str, str]] = []
 
         async def greet(ctx: Conversation) -> bytes:
             return ctx.argument
@@ -32,7 +32,7 @@ def test_what_nothing_retains_is_gone_for_all_others(seed: int) -> None:
         served_before = play.service
 
         async def service(call: ServiceCall) -> None:
-            told.append(dict(call.head.headers))
+            heads.append(dict(call.head.headers))
             await served_before(call)
 
         play.services.serve(URI, service)
@@ -47,7 +47,7 @@ def test_what_nothing_retains_is_gone_for_all_others(seed: int) -> None:
         assert await status(worker, first.id) == "none"
         assert (await submit(worker, first)).outcome == Success(b"1")
         assert (await submit(worker, other)).outcome == Success(b"2")
-        assert [head["x-restate-invocation-id"] for head in told] == [id_text(first.id)] * 2
+        assert [head["x-restate-invocation-id"] for head in heads] == [id_text(first.id)] * 2
 
     run(main, seed)
 
@@ -58,10 +58,10 @@ def test_the_trace_of_a_caller_reaches_the_service(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        told: list[dict[str, str]] = []
+        heads: list[dict[str, str]] = []
 
         async def service(call: ServiceCall) -> None:
-            told.append(dict(call.head.headers))
+            heads.append(dict(call.head.headers))
             await served_before(call)
 
         async def greet(ctx: Conversation) -> bytes:
@@ -77,7 +77,7 @@ def test_the_trace_of_a_caller_reaches_the_service(seed: int) -> None:
         for headers in (traced, forged, ()):
             call = replace(play.call("Greeter", "greet"), headers=headers)
             await submit(worker, call)
-        known = [{name: head[name] for name in head if name[:5] == "trace"} for head in told]
+        known = [{name: head[name] for name in head if name[:5] == "trace"} for head in heads]
         assert known == [{"traceparent": "00-1-2-01", "tracestate": "a"}, {}, {}]
 
     run(main, seed)
@@ -111,7 +111,7 @@ def test_the_run_of_a_workflow_has_one_caller(seed: int) -> None:
     run(main, seed)
 
 
-def test_only_the_size_of_a_large_outcome_is_told_first(seed: int) -> None:
+def test_only_the_size_of_a_large_outcome_is_reported_first(seed: int) -> None:
     """Goal: an ingress gets a large outcome when it has memory for it. Method: ask with a limit
     that the outcome exceeds, and with one that it does not.
     """
@@ -127,8 +127,8 @@ def test_only_the_size_of_a_large_outcome_is_told_first(seed: int) -> None:
         await submit(worker, call)
         for limit, outcome, size in ((4999, None, 5000), (5000, Success(call.argument), 0)):
             request = AttachInvocation(P0, call.id, True, stored_bytes_max=limit)
-            told = await worker.ask(request)
-            assert (told.status, told.outcome) == (AttachStatus.ENDED, outcome)
-            assert told.large_outcome_bytes == size
+            reported = await worker.ask(request)
+            assert (reported.status, reported.outcome) == (AttachStatus.ENDED, outcome)
+            assert reported.large_outcome_bytes == size
 
     run(main, seed)

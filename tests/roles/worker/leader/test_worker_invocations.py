@@ -239,8 +239,8 @@ def test_what_has_come_is_not_waited_for(seed: int) -> None:
         await submit(worker, call, wait=False)
 
         async def waits() -> bool:
-            told = await column(worker, call.id, "last_awaiting_on_future_json")
-            return told is not None
+            reported = await column(worker, call.id, "last_awaiting_on_future_json")
+            return reported is not None
 
         await world.until(waits)
         await asyncio.sleep(0.4)
@@ -278,7 +278,7 @@ def test_entries_pin_an_invocation_waiting_does_not(seed: int) -> None:
 
 def test_failed_attempts_are_repeated_then_paused(seed: int) -> None:
     """Goal: the retry policy decides, an operator lets it go on. Method: a handler that fails until
-    told otherwise, three attempts, then resume.
+    configured otherwise, three attempts, then resume.
     """
 
     async def main(world: World) -> None:

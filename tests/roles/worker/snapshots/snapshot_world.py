@@ -14,7 +14,7 @@ from typing import Any
 from restate_node.roles.worker.snapshots.repository import (
     PublishedSnapshot,
     RepositoryIdentity,
-    RepositoryPlace,
+    RepositoryLayout,
     SnapshotRepository,
 )
 from restate_node.roles.worker.snapshots.transfer import Fill, SourceFile
@@ -99,7 +99,7 @@ class Nodes:
     ) -> SnapshotRepository:
         return SnapshotRepository(
             self.bucket.mount(incarnation or Incarnation(f"node-{number}", 1)),
-            RepositoryPlace("pre/fix", retained),
+            RepositoryLayout("pre/fix", retained),
             identity,
             clock=SimClock(asyncio.get_running_loop()),
             rng=random.Random(f"{self._seed}/{number}"),

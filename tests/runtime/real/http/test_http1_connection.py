@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from restate_node.runtime.asgi import WHOLE_BODY
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.memory_budget import SMALL_BYTES
 from restate_node.runtime.real.http.http1_connection import Http1Clients, Http1ServerConnection
 from restate_node.runtime.simulated.loop import SimLoop, simulate
@@ -27,7 +27,7 @@ class Wire(asyncio.Transport):
         self.closed = asyncio.Event()
         self.served: list[tuple[asyncio.Task[Any] | None, bytes | None]] = []
         self.clients = Http1Clients(
-            self._serve, error_answer, KEEP_ALIVE_S, HEAD_TIMEOUT_S, ConnectionPlaces(1)
+            self._serve, error_answer, KEEP_ALIVE_S, HEAD_TIMEOUT_S, ConnectionSlots(1)
         )
         self.connection = Http1ServerConnection(self.clients)
         self.connection.connection_made(self)

@@ -12,7 +12,7 @@ from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
 
 
 class SlowDisk:
-    """Each commit waits until the test allows it, then fails if told so."""
+    """Each commit waits until the test allows it, then fails if the test says so."""
 
     def __init__(self) -> None:
         self.started = threading.Semaphore(0)

@@ -372,7 +372,7 @@ async def test_families_are_appended_never_reordered(tmp_path: Path) -> None:
         ("IO error: something else", StoreError),
     ],
 )
-def test_errors_are_told_apart(text: str, expected: type[StoreError]) -> None:
+def test_errors_are_distinguished(text: str, expected: type[StoreError]) -> None:
     """Goal: an error says what to do. Method: RocksDB's words, as captured from it."""
     assert type(store_error(Exception(text), "write")) is expected
 

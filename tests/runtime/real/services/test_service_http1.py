@@ -17,7 +17,7 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
     fetch,
 )
-from tests.runtime.contracts.service_places import Services
+from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import http1_server, limited, scripted_server
 from tests.runtime.waiting import until
 

@@ -23,7 +23,7 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.types.options.invoker import InvokerOptions
-from tests.runtime.contracts.service_places import Services
+from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import (
     ServerPlan,
     http2_server,

@@ -165,7 +165,7 @@ async def test_external_id_of_the_environment(monkeypatch: pytest.MonkeyPatch) -
 
 @limited
 async def test_what_aws_refuses() -> None:
-    """Goal: people are told what to change, and callers whether the function saw anything. Method:
+    """Goal: people learn what to change, and callers whether the function saw anything. Method:
     one failure after another on one transport, then it works.
     """
     async with calling() as caller:
@@ -202,10 +202,10 @@ async def test_answers_that_are_none() -> None:
         error = await caller.fails()
         assert isinstance(error, ExchangeBroken) and error.cause is FailureCause.FAILED
         assert "Unhandled" in str(error) and "Task timed" in str(error)
-        for cause, told in answers.items():
+        for cause, reported in answers.items():
 
-            async def answers_so(_: dict[str, Any], told: Any = told) -> Any:
-                return told
+            async def answers_so(_: dict[str, Any], reported: Any = reported) -> Any:
+                return reported
 
             caller.api.functions[ARN] = answers_so
             error = await caller.fails()

@@ -28,7 +28,7 @@ from restate_node.runtime.services import (
     fetch,
 )
 from tests.runtime.authority import Authority
-from tests.runtime.contracts.service_places import Services
+from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import ServerPlan, http1_server, http2_server, limited
 
 POST = RequestHead("POST", "/whole")

@@ -1,4 +1,4 @@
-"""The services for the contract tests of the service transport, and the places where they run."""
+"""The services for the contract tests of the service transport, and the sites where they run."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class Services:
 
 
 @dataclass(frozen=True)
-class Place:
+class Site:
     """Services that a transport reaches."""
 
     transport: ServiceTransport
@@ -105,32 +105,32 @@ class Place:
 
 
 @asynccontextmanager
-async def http2_place() -> AsyncIterator[Place]:
+async def http2_site() -> AsyncIterator[Site]:
     services, transport = Services(), RealServiceTransport()
     async with http2_server(ServerPlan(services.serve)) as uri:
         absent = EndpointAddress("http://127.0.0.1:1")
-        yield Place(transport, EndpointAddress(uri), absent, services)
+        yield Site(transport, EndpointAddress(uri), absent, services)
         await transport.close()
 
 
 @asynccontextmanager
-async def http1_place() -> AsyncIterator[Place]:
+async def http1_site() -> AsyncIterator[Site]:
     services, transport = Services(), RealServiceTransport()
     version = HttpVersion.HTTP_1_1
     async with http1_server(services.serve) as (uri, _):
         absent = EndpointAddress("http://127.0.0.1:1", version)
-        yield Place(transport, EndpointAddress(uri, version), absent, services)
+        yield Site(transport, EndpointAddress(uri, version), absent, services)
         await transport.close()
 
 
 @asynccontextmanager
-async def simulated_place() -> AsyncIterator[Place]:
+async def simulated_site() -> AsyncIterator[Site]:
     services = Services()
     world = SimServices(asyncio.get_running_loop(), random.Random(1))
     world.serve("http://service", services.serve)
     transport = world.mount(Incarnation("node-1", 1))
     absent = EndpointAddress("http://absent")
-    yield Place(transport, EndpointAddress("http://service"), absent, services)
+    yield Site(transport, EndpointAddress("http://service"), absent, services)
     await transport.close()
 
 
@@ -167,7 +167,7 @@ class FunctionServiceCall:
 
 
 @asynccontextmanager
-async def function_place() -> AsyncIterator[Place]:
+async def function_site() -> AsyncIterator[Site]:
     services, arn = Services(), "arn:aws:lambda:eu-central-1:1:function:f:1"
     address = EndpointAddress(arn, HttpVersion.HTTP_1_1, unpacks_zstd=True)
     absent = EndpointAddress("arn:aws:lambda:eu-central-1:1:function:absent:1")
@@ -180,15 +180,15 @@ async def function_place() -> AsyncIterator[Place]:
     async with function_api() as api:
         api.functions[arn] = serve
         transport = LambdaTransport(LambdaOptions(), Unsigned(), (), 4 * 1024 * 1024)
-        yield Place(transport, address, absent, services)
+        yield Site(transport, address, absent, services)
         await transport.close()
 
 
-CONNECTED_PLACES = [http2_place, http1_place, simulated_place]
-"""The places that notice at once that no service is listening."""
-PLACES = [
-    *CONNECTED_PLACES,
+CONNECTED_SITES = [http2_site, http1_site, simulated_site]
+"""The sites that notice at once that no service is listening."""
+SITES = [
+    *CONNECTED_SITES,
     # The AWS library starts slowly: half a second per test.
-    pytest.param(function_place, marks=pytest.mark.slow),
+    pytest.param(function_site, marks=pytest.mark.slow),
 ]
-DUPLEX_PLACES = [http2_place, simulated_place]
+DUPLEX_SITES = [http2_site, simulated_site]

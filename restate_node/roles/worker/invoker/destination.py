@@ -50,7 +50,7 @@ _UNAVAILABLE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)
 """A proxy answers with these if it cannot reach the service."""
 
 
-class AttemptPlace:
+class Destination:
     """The destination of attempts, and the options that apply to them."""
 
     def __init__(
@@ -119,29 +119,29 @@ class AttemptPlace:
         )
 
 
-class Places:
-    """Finds the place of an attempt in the current schema."""
+class Destinations:
+    """Finds the destination of an attempt in the current schema."""
 
     def __init__(self, schema: Watch[Schema], defaults: HandlerDefaults) -> None:
         self._current = schema
         self._defaults = defaults
         self._schema = schema.value
-        self._found: dict[tuple[str, str, Pinned | None], AttemptPlace] = {}
-        """Places in `_schema`. The number of its handlers bounds them."""
+        self._found: dict[tuple[str, str, Pinned | None], Destination] = {}
+        """Destinations in `_schema`. The number of its handlers bounds them."""
 
-    def find(self, target: Target, pinned: Pinned | None) -> AttemptPlace | AttemptFailure:
-        """The place in the pinned deployment, or else in the latest one."""
+    def find(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
+        """The destination in the pinned deployment, or else in the latest one."""
         if self._current.value is not self._schema:
             self._schema, self._found = self._current.value, {}
         name = target.service, target.handler, pinned
-        place = self._found.get(name)
-        if place is None:
-            place = self._look_up(target, pinned)
-            if isinstance(place, AttemptPlace):
-                self._found[name] = place
-        return place
+        destination = self._found.get(name)
+        if destination is None:
+            destination = self._look_up(target, pinned)
+            if isinstance(destination, Destination):
+                self._found[name] = destination
+        return destination
 
-    def _look_up(self, target: Target, pinned: Pinned | None) -> AttemptPlace | AttemptFailure:
+    def _look_up(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
         schema, wanted = self._schema, None if pinned is None else pinned.deployment
         handler = schema.handler(target.service, target.handler, self._defaults, wanted)
         deployment = None if handler is None else schema.deployment(handler.deployment)
@@ -155,7 +155,7 @@ class Places:
         if version < max(PROTOCOL_VERSION_MIN, deployment.protocol_version_min):
             text = f"{deployment.uri} and this server have no protocol version in common"
             return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
-        return AttemptPlace(deployment, handler, version, pins=pinned is None)
+        return Destination(deployment, handler, version, pins=pinned is None)
 
 
 def _address_of(deployment: Deployment) -> EndpointAddress:

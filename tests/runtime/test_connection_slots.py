@@ -1,10 +1,10 @@
-"""Which connection gives its place to another one."""
+"""Which connection gives its slot to another one."""
 
 from __future__ import annotations
 
 import pytest
 
-from restate_node.runtime.connection_places import ConnectionPlaces
+from restate_node.runtime.connection_slots import ConnectionSlots
 
 
 @pytest.mark.parametrize(
@@ -23,25 +23,25 @@ def test_who_gives_the_place(busy: str, answered: str, gone: str, closed: str | 
     """Goal: the longest idle connection is evicted, never one with a request. Method: a, b, c hold
     the three slots; some make requests, get responses, or leave; then d connects.
     """
-    places = ConnectionPlaces[str](3)
-    assert [places.take(connection) for connection in "abc"] == [None] * 3
+    slots = ConnectionSlots[str](3)
+    assert [slots.take(connection) for connection in "abc"] == [None] * 3
     for connection in busy:
-        places.work(connection)
+        slots.work(connection)
     for connection in answered:
-        places.rest(connection)
+        slots.rest(connection)
     for connection in gone:
-        places.leave(connection)
-    assert places.take("d") == closed
-    assert places.is_crowded == (closed is None and not gone)
-    assert sorted(places) == sorted({*"abcd"} - {*gone} - {closed})
+        slots.leave(connection)
+    assert slots.take("d") == closed
+    assert slots.is_crowded == (closed is None and not gone)
+    assert sorted(slots) == sorted({*"abcd"} - {*gone} - {closed})
 
 
 def test_what_comes_late_has_no_effect() -> None:
     """Goal: a response to a client that has left does not bring it back."""
-    places = ConnectionPlaces[str](1)
-    places.take("a")
-    places.work("a")
-    places.leave("a")
-    places.rest("a")
-    places.work("a")
-    assert len(places) == 0
+    slots = ConnectionSlots[str](1)
+    slots.take("a")
+    slots.work("a")
+    slots.leave("a")
+    slots.rest("a")
+    slots.work("a")
+    assert len(slots) == 0

@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 import pytest
 
-from restate_node.roles.worker.invoker.place import KEY_CHARACTERS_MAX, AttemptPlace
+from restate_node.roles.worker.invoker.destination import KEY_CHARACTERS_MAX, Destination
 from restate_node.runtime.services import HttpVersion, RequestHead, ResponseHead
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.schema import (
@@ -25,7 +25,7 @@ V5 = "application/vnd.restate.invocation.v5"
 CALL = RawInvocationId(bytes(24))
 
 
-def place() -> AttemptPlace:
+def destination() -> Destination:
     add = Handler(name="add", kind=TargetKind.OBJECT_EXCLUSIVE)
     cart = Service(name="Cart", type=ServiceType.VIRTUAL_OBJECT, handlers={"add": add})
     known = Deployment(
@@ -39,7 +39,7 @@ def place() -> AttemptPlace:
     schema = Schema(Version(1), {known.id: known})
     handler = schema.handler("Cart", "add", HandlerDefaults())
     assert handler is not None
-    return AttemptPlace(known, handler, 5, pins=True)
+    return Destination(known, handler, 5, pins=True)
 
 
 def answer(status: int, content_type: str = "text/plain", **headers: str) -> ResponseHead:
@@ -47,13 +47,13 @@ def answer(status: int, content_type: str = "text/plain", **headers: str) -> Res
     return ResponseHead(status, (("content-type", content_type), *named), HttpVersion.HTTP_2)
 
 
-def told_key(head: RequestHead) -> str | None:
+def key_header(head: RequestHead) -> str | None:
     return dict(head.headers).get("x-restate-service-key")
 
 
 def test_what_is_asked() -> None:
     """Goal: the head of a request. Method: all of it, for a call without a key."""
-    head = place().head(CALL)
+    head = destination().head(CALL)
     assert (head.method, head.path, head.key) == ("POST", "/invoke/Cart/add", "")
     assert dict(head.headers) == {
         "content-type": V5,
@@ -63,18 +63,18 @@ def test_what_is_asked() -> None:
     }
 
 
-def test_keys_are_told_in_a_form_that_headers_can_hold() -> None:
+def test_keys_are_sent_in_a_form_that_headers_can_hold() -> None:
     """Goal: any key survives, and none breaks a head. Method: every ASCII character and more, as
     the released server was seen to write them; a key that is too long for a head.
     """
     every = "".join(map(chr, range(1, 128))) + "é"
-    head = place().head(CALL, every)
-    told = told_key(head)
-    assert told is not None and unquote(told) == every == head.key
+    head = destination().head(CALL, every)
+    header = key_header(head)
+    assert header is not None and unquote(header) == every == head.key
     kept = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz~"
-    assert set(told) == {*kept, "%"} and told.endswith("%7F%C3%A9") and "%20%21" in told
-    long = place().head(CALL, "k" * (KEY_CHARACTERS_MAX + 1))
-    assert told_key(long) is None and long.key == ""
+    assert set(header) == {*kept, "%"} and header.endswith("%7F%C3%A9") and "%20%21" in header
+    long = destination().head(CALL, "k" * (KEY_CHARACTERS_MAX + 1))
+    assert key_header(long) is None and long.key == ""
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_keys_are_told_in_a_form_that_headers_can_hold() -> None:
 )
 def test_what_is_a_conversation(head: ResponseHead, is_conversation: bool) -> None:
     """Goal: only an SDK that speaks the same version is listened to."""
-    used = place()
+    used = destination()
     assert used.is_conversation(answer(200, V5))
     assert used.is_conversation(head) == used.is_conversation(head) == is_conversation
 
@@ -112,7 +112,7 @@ def test_what_is_a_conversation(head: ResponseHead, is_conversation: bool) -> No
 )
 def test_codes_of_refusals(status: int, code: int, error_code: str) -> None:
     """Goal: the codes that users look up. Method: those that the released server gave out."""
-    failure = place().refusal(answer(status), b"<html>\n  no", 0)
+    failure = destination().refusal(answer(status), b"<html>\n  no", 0)
     assert (failure.code, failure.error_code) == (code, error_code)
     assert f"answered {status} with content type text/plain" in failure.message
     assert failure.message.endswith(": <html> no")
@@ -121,7 +121,7 @@ def test_codes_of_refusals(status: int, code: int, error_code: str) -> None:
 def test_a_busy_service_may_say_for_how_long() -> None:
     """Goal: `Retry-After` is heeded where it means that, and only there."""
     waits = [
-        place().refusal(answer(status, retry_after="7"), b"", 0).next_retry_delay_ms
+        destination().refusal(answer(status, retry_after="7"), b"", 0).next_retry_delay_ms
         for status in (503, 429, 500)
     ]
     assert waits == [7000, 7000, None]

@@ -1,6 +1,6 @@
-"""Asks all places where nodes of this cluster may be, in one round.
+"""Asks all addresses where nodes of this cluster may be, in one round.
 
-    metadata-client.addresses ──resolved each round──▶ one or more places each ─┐
+    metadata-client.addresses ──resolved each round──▶ one or more addresses each ─┐
     nodes that introduced themselves ──▶ their advertised addresses ────────────┴─ Meet ─▶ answers
 
 A name may stand for several nodes, and its addresses may change at any time. So each address is
@@ -28,7 +28,7 @@ from restate_node.types.messages.metadata import KvReply, KvRequest, NotFounded,
 from restate_node.types.metadata_kv import NODES_CONFIGURATION_KEY
 
 ANSWER_S_MAX: Final = 1.0
-"""Timeout for one place."""
+"""Timeout for one address."""
 LOCALHOST: Final = "localhost"
 
 
@@ -41,8 +41,8 @@ class _Target:
     is_name: bool = False
 
 
-class Places:
-    """The places that one node knows."""
+class AddressRound:
+    """Asks the addresses that one node knows."""
 
     def __init__(self, configured: Sequence[str], fabric: Fabric, clock: Clock) -> None:
         self._configured = configured
@@ -53,12 +53,12 @@ class Places:
     async def ask(
         self, me: Introduction, known: Iterable[str], on_met: Callable[[Met], None]
     ) -> list[AskedAddress]:
-        """Ask all places. Returns early when a member of a cluster has answered."""
-        places: list[AskedAddress] = []
+        """Ask all addresses. Returns early when a member of a cluster has answered."""
+        all_asked: list[AskedAddress] = []
         targets: dict[str, _Target] = {}
         for seed, found in enumerate(await asyncio.gather(*map(self._resolve, self._configured))):
             if isinstance(found, str):
-                places.append(self._silence(_Target(self._configured[seed], seed), found))
+                all_asked.append(self._silence(_Target(self._configured[seed], seed), found))
                 continue
             configured = self._configured[seed]
             is_name = _is_name(configured) and authority(configured) != authority(me.address)
@@ -67,20 +67,20 @@ class Places:
         for address in known:
             targets.setdefault(authority(address), _Target(address))
         if (mine := targets.pop(authority(me.address), None)) is not None:
-            places.append(AskedAddress(mine.address, mine.seed, me, is_name=mine.is_name))
+            all_asked.append(AskedAddress(mine.address, mine.seed, me, is_name=mine.is_name))
         by_address = {target.address: target for target in targets.values()}
         answers = ask_each(self._fabric, by_address, Meet(me), Met, timeout_s=ANSWER_S_MAX)
         async for address, answer in answers:
             if isinstance(answer, Met):
                 on_met(answer)
-            place = await self._place(by_address[address], answer)
-            places.append(place)
-            if place.answer is not None and place.answer.standing is Standing.MEMBER:
+            asked = await self._asked_address(by_address[address], answer)
+            all_asked.append(asked)
+            if asked.answer is not None and asked.answer.standing is Standing.MEMBER:
                 break
-        return places
+        return all_asked
 
     async def _resolve(self, address: str) -> tuple[str, ...] | str:
-        """The addresses of a place, or the reason why there are none."""
+        """The addresses of a name, or the reason why there are none."""
         try:
             async with asyncio.timeout(ANSWER_S_MAX):
                 return await self._fabric.resolve(address)
@@ -89,7 +89,7 @@ class Places:
         except TimeoutError:
             return "the name service does not answer"
 
-    async def _place(self, target: _Target, answer: Met | RpcFailure) -> AskedAddress:
+    async def _asked_address(self, target: _Target, answer: Met | RpcFailure) -> AskedAddress:
         if isinstance(answer, RpcFailure) and answer.code is RpcCode.UNKNOWN_METHOD:
             answer = await self._ask_former_release(target.address)
         if isinstance(answer, RpcFailure):

@@ -1,8 +1,8 @@
-"""Decides which connections stay open on a port that has a limited number of places.
+"""Decides which connections stay open on a port that has a limited number of slots.
 
     take ─▶ idle ─── work ──▶ busy ─▶ leave
              ▲ └── rest ◀──────┘
-             └ the first of these gives its place when all are taken
+             └ the first of these gives its slot when all are taken
 
 A client that waits for a response never loses its connection, however long that takes. Clients that
 are silent, idle, or have sent half a request cannot keep others out. The clients of a pool expect
@@ -19,12 +19,12 @@ from typing import Generic, TypeVar
 Connection = TypeVar("Connection", bound=Hashable)
 
 
-class ConnectionPlaces(Generic[Connection]):
+class ConnectionSlots(Generic[Connection]):
     """The open connections of one kind. Each change costs the same, however many there are."""
 
-    def __init__(self, places_max: int) -> None:
-        assert places_max > 0
-        self._places_max = places_max
+    def __init__(self, slots_max: int) -> None:
+        assert slots_max > 0
+        self._slots_max = slots_max
         self._idle: dict[Connection, None] = {}
         """The one that has been idle longest is the first."""
         self._busy: dict[Connection, None] = {}
@@ -37,12 +37,12 @@ class ConnectionPlaces(Generic[Connection]):
 
     @property
     def is_crowded(self) -> bool:
-        """Whether there are more connections than places, because none could be closed."""
-        return len(self._idle) + len(self._busy) > self._places_max
+        """Whether there are more connections than slots, because none could be closed."""
+        return len(self._idle) + len(self._busy) > self._slots_max
 
     def take(self, connection: Connection) -> Connection | None:
         """Admit a new, idle connection. Returns the one that the caller must close for it."""
-        longest = next(iter(self._idle), None) if len(self) >= self._places_max else None
+        longest = next(iter(self._idle), None) if len(self) >= self._slots_max else None
         if longest is not None:
             self.leave(longest)
         self._idle[connection] = None
@@ -61,6 +61,6 @@ class ConnectionPlaces(Generic[Connection]):
             self._idle[connection] = None
 
     def leave(self, connection: Connection) -> None:
-        """Free the place of a connection that was closed or handed over. Idempotent."""
+        """Free the slot of a connection that was closed or handed over. Idempotent."""
         self._idle.pop(connection, None)
         self._busy.pop(connection, None)
