@@ -14,22 +14,23 @@ Driven by the partition processor, which writes all mutations of a batch at once
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, get_args
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
 from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.commands import notifications, operate, schedules
-from restate_node.protocol.partition.commands.announce_leader import announce_leader
-from restate_node.protocol.partition.commands.flow import change_rules
-from restate_node.protocol.partition.commands.ingest import drain_backlog, ingest
-from restate_node.protocol.partition.commands.invoke import invoke
-from restate_node.protocol.partition.commands.patch_state import (
+from restate_node.protocol.partition.commands import (
+    announce_leader,
+    flow,
+    ingest,
+    invoke,
+    notifications,
+    operate,
     patch_state,
-    patch_state_in_turn,
+    progress,
+    schedules,
+    update_durability,
+    values,
 )
-from restate_node.protocol.partition.commands.progress import progress
-from restate_node.protocol.partition.commands.update_durability import update_durability
-from restate_node.protocol.partition.commands.values import keep_piece, release_sent
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.lifecycle import start_admitted
 from restate_node.protocol.partition.machine import JournalCodec, Machine
@@ -39,6 +40,21 @@ from restate_node.types.data_format import Format
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
+
+_COMMANDS: Final = {
+    **announce_leader.COMMANDS,
+    **flow.COMMANDS,
+    **ingest.COMMANDS,
+    **invoke.COMMANDS,
+    **notifications.COMMANDS,
+    **operate.COMMANDS,
+    **patch_state.COMMANDS,
+    **progress.COMMANDS,
+    **schedules.COMMANDS,
+    **update_durability.COMMANDS,
+    **values.COMMANDS,
+}
+assert _COMMANDS.keys() == set(get_args(wal.Command)), "each command has a function"
 
 
 def apply(
@@ -56,7 +72,7 @@ def apply(
     _perform(machine, envelope.partition_key, envelope.command)
     for partition_key, message in machine.messages:  # each may append further ones
         _perform(machine, partition_key, message)
-    release_sent(machine, envelope.dedup)
+    values.release_sent(machine, envelope.dedup)
     if machine.scheduler is not None:
         start_admitted(machine)
     return machine.effects
@@ -71,51 +87,8 @@ def raise_format(partition: PartitionId, written: int, transaction: Transaction)
 
 
 def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None:
-    match command:
-        case wal.Invoke():
-            invoke(machine, command)
-        case wal.AttemptProgress():
-            progress(machine, command)
-        case wal.Respond():
-            notifications.take_response(machine, command)
-        case wal.Notify():
-            notifications.take_signal(machine, command)
-        case wal.NotifyInPieces():
-            notifications.take_signal_in_pieces(machine, command)
-        case wal.FireTimer():
-            notifications.fire_timer(machine, command)
-        case wal.KeepPiece():
-            keep_piece(machine, command)
-        case wal.AttachTo():
-            notifications.attach_to(machine, command)
-        case wal.TruncateOutbox():
-            notifications.truncate_outbox(machine, command)
-        case wal.Operate():
-            operate.operate(machine, command)
-        case wal.ChangeRules():
-            change_rules(machine, command)
-        case wal.PauseQueue():
-            machine.flow.pause(command.queue, command.is_paused)
-        case wal.Terminate():
-            operate.terminated(machine, command)
-        case wal.PatchStateInTurn():
-            patch_state_in_turn(machine, partition_key, command)
-        case wal.PatchState():
-            patch_state(machine, partition_key, command)
-        case wal.ChangeSchedule():
-            schedules.change_schedule(machine, command)
-        case wal.AdvanceSchedule():
-            schedules.advance_schedule(machine, command)
-        case wal.Ingest():
-            ingest(machine, command)
-        case wal.DrainBacklog():
-            drain_backlog(machine, command)
-        case wal.AnnounceLeader():
-            announce_leader(machine, command)
-        case wal.UpdateDurability():
-            update_durability(machine, command)
-        case _:
-            assert_never(command)
+    machine.partition_key = partition_key
+    _COMMANDS[type(command)](machine, command)
 
 
 def _admit(partition: PartitionId, dedup: wal.Dedup, transaction: Transaction) -> bool:

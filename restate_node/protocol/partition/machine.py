@@ -12,8 +12,9 @@ same.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
-from typing import Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Effect, MessageSent, TimerSet
@@ -86,6 +87,7 @@ class Machine:
         "messages",
         "now_ms",
         "partition",
+        "partition_key",
         "rows",
         "scheduler",
     )
@@ -94,6 +96,8 @@ class Machine:
         self, partition: Partition, codec: JournalCodec, rows: Transaction, now_ms: int
     ) -> None:
         self.partition = partition
+        self.partition_key = 0
+        """Of the command that is being applied."""
         self.codec = codec
         self.rows = rows
         self.now_ms = now_ms
@@ -156,3 +160,7 @@ class Machine:
         """Set a timer."""
         self.put(write_timer(timer))
         self.effects.append(TimerSet(timer.at_ms))
+
+
+Commands: TypeAlias = dict[type[Command], Callable[[Machine, Any], None]]
+"""Each module of `commands` ends with one: the function that applies each of its commands."""

@@ -13,13 +13,18 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import MomentInvoked
 from restate_node.sim.workloads.ingestion import PRODUCER_HEADER
 from restate_node.types.execution.invocations import id_text
-from restate_node.types.wal import Invoke
+from restate_node.types.wal import Command, Invoke
 
 
 def arrival_probe(recorder: Recorder) -> Substitution:
     """Records `MomentInvoked` and `OffsetInvoked`."""
 
-    def invoke(inner: Original, machine: Machine, command: Invoke) -> None:
+    def perform(inner: Original, machine: Machine, key: int, command: Command) -> None:
+        if isinstance(command, Invoke):
+            note(machine, command)
+        inner(machine, key, command)
+
+    def note(machine: Machine, command: Invoke) -> None:
         call, partition = command.invocation, machine.partition.id
         headers = {header.name: header.value for header in call.headers}
         where = recorder.now(), partition, tables.read_applied(machine.rows, partition) or 0
@@ -28,6 +33,5 @@ def arrival_probe(recorder: Recorder) -> Substitution:
             recorder.add(MomentInvoked(*where, name, moment))
         if producer := headers.get(PRODUCER_HEADER):
             recorder.add(OffsetInvoked(*where, producer, int(call.argument), id_text(call.id)))
-        inner(machine, command)
 
-    return around(apply, "invoke", invoke)
+    return around(apply, "_perform", perform)

@@ -1,1 +1,1 @@
-"""What each command of the log does to the rows of a partition. `apply` chooses the function."""
+"""What each command of the log does to the rows of a partition. Each module ends with its table."""

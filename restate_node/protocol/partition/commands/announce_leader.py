@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import LeaderAnnounced
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.types.wal import AnnounceLeader
 
 
@@ -15,3 +17,6 @@ def announce_leader(machine: Machine, command: AnnounceLeader) -> None:
     )
     machine.put(tables.write_leader(machine.partition.id, leader))
     machine.effects.append(LeaderAnnounced(command.node, command.epoch))
+
+
+COMMANDS: Final[Commands] = {AnnounceLeader: announce_leader}

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.partition.flow.rule_table import write_rule
 from restate_node.protocol.partition.flow.tree import read_ticket
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.stages import Phase
 from restate_node.protocol.partition.timer_table import Timer
-from restate_node.types.wal import ChangeRules
+from restate_node.types.wal import ChangeRules, PauseQueue
 
 
 def change_rules(machine: Machine, command: ChangeRules) -> None:
@@ -16,8 +18,16 @@ def change_rules(machine: Machine, command: ChangeRules) -> None:
     machine.flow.rules_changed(command.version, has_changes=bool(command.changes))
 
 
+def pause_queue(machine: Machine, command: PauseQueue) -> None:
+    """Pause or resume a queue, if it exists."""
+    machine.flow.pause(command.queue, command.is_paused)
+
+
 def retry(machine: Machine, timer: Timer) -> None:
     """Put the invocation in line again, unless an operator has ended its pause before."""
     ticket = read_ticket(machine.rows, timer.invocation)
     if ticket is not None and (ticket.phase, ticket.due_ms) == (Phase.BACKING_OFF, timer.at_ms):
         machine.flow.move(timer.invocation, Phase.IN_LINE)
+
+
+COMMANDS: Final[Commands] = {ChangeRules: change_rules, PauseQueue: pause_queue}

@@ -15,7 +15,7 @@ from restate_node.protocol.dedup import is_new
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.backlog_table import pop, push, read_backlog
 from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id
 from restate_node.types.wal import DrainBacklog, Ingest, Invoke
 
@@ -60,3 +60,6 @@ def drain_backlog(machine: Machine, command: DrainBacklog) -> None:
 def _start(machine: Machine, calls: Iterable[Invocation]) -> None:
     for call in calls:
         machine.send(partition_key_of_id(call.id), Invoke(call))
+
+
+COMMANDS: Final[Commands] = {Ingest: ingest, DrainBacklog: drain_backlog}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.partition.commands.values import has_pieces
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
 from restate_node.protocol.partition.flow.scheduler import queue_of
@@ -17,7 +19,7 @@ from restate_node.protocol.partition.journal_table import (
     write_notification,
 )
 from restate_node.protocol.partition.lifecycle import enqueue, forget, tell, update
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.stages import Phase, Stage
 from restate_node.protocol.partition.timer_table import Timer, TimerKind
@@ -122,3 +124,6 @@ def _join(machine: Machine, call: Invocation, record: InvocationRecord) -> None:
     else:
         waiter = Waiter(caller.invocation, caller.completion, True, caller.waiter_seed)
         update(machine, call.id, record, waiters=(*record.waiters, waiter))
+
+
+COMMANDS: Final[Commands] = {Invoke: invoke}

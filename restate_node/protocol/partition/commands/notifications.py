@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from restate_node.protocol.partition.commands.flow import retry
 from restate_node.protocol.partition.commands.operate import cancel
@@ -22,7 +22,7 @@ from restate_node.protocol.partition.lifecycle import (
     respond,
     update,
 )
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.outbox_table import numbers_to, write_message
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX
@@ -149,3 +149,13 @@ def _forget(machine: Machine, timer: Timer) -> None:
             update(machine, timer.invocation, record, entries=0, commands=0)
     elif record.completed_at_ms + record.retention.outcome_ms <= timer.at_ms:
         forget(machine, timer.invocation, record)
+
+
+COMMANDS: Final[Commands] = {
+    Respond: take_response,
+    Notify: take_signal,
+    NotifyInPieces: take_signal_in_pieces,
+    FireTimer: fire_timer,
+    AttachTo: attach_to,
+    TruncateOutbox: truncate_outbox,
+}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from restate_node.protocol.partition.commands.restart import restart
 from restate_node.protocol.partition.effects import Operated, RunAgainNow, StopRun
@@ -26,7 +26,7 @@ from restate_node.protocol.partition.lifecycle import (
     stop,
     update,
 )
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import (
     CANCELLED,
@@ -183,3 +183,6 @@ def _open_calls(machine: Machine, invocation: RawInvocationId) -> list[RawInvoca
         if id_completion in identities
         and read_notification(machine.rows, invocation, CompletionId(completion)) is None
     ]
+
+
+COMMANDS: Final[Commands] = {Operate: operate, Terminate: terminated}

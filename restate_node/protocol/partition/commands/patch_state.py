@@ -10,23 +10,25 @@ workflow changes at once, as in Restate.
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.object_state import replace_state
 from restate_node.protocol.partition.queue_table import StatePatch, read_lock, write_patch
 from restate_node.protocol.partition.tables import StateOwner
 from restate_node.types.wal import PatchState, PatchStateInTurn
 
 
-def patch_state(machine: Machine, partition_key: int, command: PatchState) -> None:
+def patch_state(machine: Machine, command: PatchState) -> None:
     """Replace the state now."""
-    owner = StateOwner(partition_key, command.service, command.key)
+    owner = StateOwner(machine.partition_key, command.service, command.key)
     replace_state(machine, owner, command.new_state, command.expected_version)
 
 
-def patch_state_in_turn(machine: Machine, partition_key: int, command: PatchStateInTurn) -> None:
+def patch_state_in_turn(machine: Machine, command: PatchStateInTurn) -> None:
     """Replace the state now if the key is free. Otherwise queue the patch."""
-    owner = StateOwner(partition_key, command.service, command.key, command.scope)
+    owner = StateOwner(machine.partition_key, command.service, command.key, command.scope)
     if read_lock(machine.rows, owner) is None:
         replace_state(machine, owner, command.new_state, command.expected_version)
         return
@@ -36,3 +38,6 @@ def patch_state_in_turn(machine: Machine, partition_key: int, command: PatchStat
         tables.write_inbox_number(machine.partition.id, number + 1),
         *write_patch(owner, number, patch),
     )
+
+
+COMMANDS: Final[Commands] = {PatchStateInTurn: patch_state_in_turn, PatchState: patch_state}

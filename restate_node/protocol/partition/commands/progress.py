@@ -9,7 +9,7 @@ end.
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from msgspec.structs import replace
 
@@ -31,7 +31,7 @@ from restate_node.protocol.partition.lifecycle import (
     stop,
     update,
 )
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, is_notification
@@ -135,3 +135,6 @@ def _end(
             machine.put(write_invocation(invocation, record))
         case _:
             assert_never(end)
+
+
+COMMANDS: Final[Commands] = {AttemptProgress: progress}

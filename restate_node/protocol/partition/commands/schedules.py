@@ -17,7 +17,7 @@ from typing import Final, TypeAlias, assert_never
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.schedule_table import (
     address_of,
     read_schedule,
@@ -236,3 +236,9 @@ def _timer_of(record: ScheduleRecord | None) -> Timer | None:
         return None
     address = address_of(record.schedule.name)
     return Timer(record.next.due_ms, TimerKind.SCHEDULE, address, record.timer_number)
+
+
+COMMANDS: Final[Commands] = {
+    wal.ChangeSchedule: change_schedule,
+    wal.AdvanceSchedule: advance_schedule,
+}

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.partition.effects import DurabilityAdvanced
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.tables import (
     DurablePoint,
     read_durable_point,
@@ -21,3 +23,6 @@ def update_durability(machine: Machine, command: UpdateDurability) -> None:
     point = DurablePoint(command.durable_point, command.unix_ms)
     machine.put(write_durable_point(partition, point))
     machine.effects.append(DurabilityAdvanced(point.lsn, point.unix_ms))
+
+
+COMMANDS: Final[Commands] = {UpdateDurability: update_durability}

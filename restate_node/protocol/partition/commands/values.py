@@ -8,9 +8,11 @@ a client            nothing, since the client may leave; a late request is rejec
 
 from __future__ import annotations
 
+from typing import Final
+
 from restate_node.protocol.dedup import is_new, number_of, producer_of
 from restate_node.protocol.partition.invocation_table import read_invocation
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import read_highest
 from restate_node.protocol.partition.timer_table import Timer
@@ -76,3 +78,6 @@ def _add(machine: Machine, piece: Piece) -> bool:
     if record is not None and piece.number == record.pieces:
         machine.put(*with_piece(record, piece))
     return record is not None
+
+
+COMMANDS: Final[Commands] = {KeepPiece: keep_piece}
