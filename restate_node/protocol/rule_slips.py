@@ -21,7 +21,7 @@ import msgspec
 from restate_node.protocol.rule_book import NewLimits, PutRule
 from restate_node.types.execution.rules import Rate
 
-_PLACES: Final = {
+_RIGHT_PATHS: Final = {
     "concurrency": '"limits": {"concurrency": 2}',
     "rate": '"limits": {"rate": {"count": 10, "per": "second", "burst": 1}}',
     "limits": '"limits": {"concurrency": 2, "rate": {"count": 10, "per": "second"}}',
@@ -43,9 +43,7 @@ def slip_in(rule: Mapping[str, object]) -> str | None:
     """What is wrong with the JSON of a rule, and where the limit belongs; None if nothing is."""
     for path, meant in islice(_suspects(rule), _FIELDS_MAX):
         if meant is not None:
-            return (
-                f"the field {path[:_NAME_CHARACTERS_MAX]!r} sets no limit: write {_PLACES[meant]}"
-            )
+            return f"the field {path[:_NAME_CHARACTERS_MAX]!r} sets no limit: write {_RIGHT_PATHS[meant]}"
     return None
 
 
@@ -65,7 +63,7 @@ def _suspects(rule: Mapping[str, object]) -> Iterator[tuple[str, str | None]]:
 
 def _meant(name: str, value: object) -> str | None:
     """The limit that a field looks like. Texts such as `"limit_reason": "cost"` are none."""
-    if name in _PLACES:
+    if name in _RIGHT_PATHS:
         return name
     if name.lower() in Rate.__struct_fields__:
         return "rate"
