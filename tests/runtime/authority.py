@@ -17,26 +17,32 @@ HERE = "127.0.0.1"
 class Authority:
     """Writes PEM files: `ca.pem` for itself, `NAME.pem` and `NAME.key` for each that it signs."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, is_intermediate: bool = False) -> None:
+        """The root of an intermediate authority is in no file."""
         self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _named("test authority")
         own = self._certificate(self._name, self._key, x509.BasicConstraints(True, None))
+        if is_intermediate:
+            key, name = ec.generate_private_key(ec.SECP256R1()), _named("test intermediate")
+            own = self._certificate(name, key, x509.BasicConstraints(True, None))
+            self._key, self._name = key, name
         self.file = directory / "ca.pem"
         self.file.write_bytes(own)
 
-    def sign(self, name: str, *hosts: str) -> tuple[str, str]:
+    def sign(self, name: str, *hosts: str, is_for_clients: bool = True) -> tuple[str, str]:
         """Names of the files with a certificate and its key; without hosts it is for this one."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = x509.SubjectAlternativeName([_host(host) for host in hosts or (HERE,)])
         certificate = self._directory / f"{name}.pem"
         private = self._directory / f"{name}.key"
-        certificate.write_bytes(self._certificate(_named(name), key, names))
+        usage = [] if is_for_clients else [x509.ExtendedKeyUsage([x509.OID_SERVER_AUTH])]
+        certificate.write_bytes(self._certificate(_named(name), key, names, *usage))
         private.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
         return str(certificate), str(private)
 
     def _certificate(
-        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, about: x509.ExtensionType
+        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, *about: x509.ExtensionType
     ) -> bytes:
         now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
         built = (
@@ -47,8 +53,9 @@ class Authority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - day)
             .not_valid_after(now + day)
-            .add_extension(about, critical=False)
         )
+        for extension in about:
+            built = built.add_extension(extension, critical=False)
         return built.sign(self._key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 

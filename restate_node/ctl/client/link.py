@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from typing import Any
 import grpc.aio
 
 from restate_node.ctl.client.address import Address
-from restate_node.ctl.client.shown_certificate import shown_certificate
+from restate_node.ctl.client.tls_tunnel import TlsTunnel
 from restate_node.ctl.errors import CONNECTION_REFUSED, CallFailed, CtlError, one_line
 from restate_node.ctl.settings import Credentials
 from restate_node.types.messages.grpc_methods import Request, Response, StreamMethod, UnaryMethod
@@ -89,6 +90,8 @@ class Link:
         self._connected = False
         self._connecting = asyncio.Lock()
         self._channel: Any = _channel(address, tls)
+        self._tunnel = TlsTunnel(address, tls) if address.is_secure else None
+        self._is_tunnelled = False
 
     async def call(
         self,
@@ -139,6 +142,8 @@ class Link:
     async def close(self) -> None:
         """Ends the connection and the calls on it."""
         await self._channel.close()
+        if self._tunnel is not None:
+            await self._tunnel.close()
 
     @asynccontextmanager
     async def _calling(
@@ -179,7 +184,8 @@ class Link:
             limit_ms = self._timeouts.connect_ms
             try:
                 async with asyncio.timeout(limit_ms / 1000):
-                    await self._settled()
+                    if not await self._settled():
+                        await self._try_tunnel()
             except TimeoutError:
                 raise CallFailed(
                     str(self.address),
@@ -188,34 +194,40 @@ class Link:
                 ) from None
             self._connected = True
 
-    async def _settled(self) -> None:
-        """Wait until the connection is up or has failed. The call then reports the reason."""
+    async def _try_tunnel(self) -> None:
+        """Replace the channel, if it has only failed because of gRPC's checks of certificates."""
+        if self._tunnel is None or self._is_tunnelled:
+            return
+        if (target := await self._tunnel.open()) is not None:
+            options = (*_OPTIONS, ("grpc.default_authority", self.address.target))
+            failed, self._channel = self._channel, grpc.aio.insecure_channel(target, options)
+            self._is_tunnelled = True
+            await failed.close()
+            await self._settled()
+
+    async def _settled(self) -> bool:
+        """Wait until the connection is up (True) or has failed. A call then reports the reason."""
         connectivity = grpc.ChannelConnectivity
         while True:
             state = self._channel.get_state(try_to_connect=True)
             if state in (connectivity.READY, connectivity.TRANSIENT_FAILURE):
-                return
+                return state == connectivity.READY
             await self._channel.wait_for_state_change(state)
 
 
 def _channel(address: Address, tls: Credentials) -> Any:
     if not address.is_secure:
         return grpc.aio.insecure_channel(address.target, options=_OPTIONS)
-    authorities, options = _contents(tls.ca), _OPTIONS
-    if tls.is_anybody_trusted:
-        shown = shown_certificate(address.target)
-        if shown is not None:
-            authorities, name = shown
-            options = (*_OPTIONS, ("grpc.ssl_target_name_override", name))
     credentials = grpc.ssl_channel_credentials(
-        authorities, _contents(tls.key), _contents(tls.certificate)
+        _contents(tls.ca), _contents(tls.key), _contents(tls.certificate)
     )
-    return grpc.aio.secure_channel(address.target, credentials, options=options)
+    return grpc.aio.secure_channel(address.target, credentials, options=_OPTIONS)
 
 
 def _contents(path: str | None) -> bytes | None:
+    """A PEM file without byte-order marks, which gRPC rejects."""
     try:
-        return None if path is None else Path(path).read_bytes()
+        return None if path is None else Path(path).read_bytes().replace(BOM_UTF8, b"")
     except OSError as error:
         raise CtlError(f"cannot read {path}: {error.strerror}") from None
 

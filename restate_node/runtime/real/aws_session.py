@@ -21,8 +21,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeAlias
+
+from restate_node.runtime.real.sockets.trust import with_usual_trust
 
 PAUSE_SECONDS_MIN: Final = 0.5
 PAUSE_SECONDS_MAX: Final = 10.0
@@ -124,6 +127,19 @@ def open_session(profile: str | None) -> Session:
     # botocore has no public way to set custom credentials.
     session._credentials = credentials
     return session
+
+
+def client_config(**options: Any) -> Any:
+    """An `AioConfig` whose clients trust the authorities of `AWS_CA_BUNDLE` as all others do."""
+    from aiobotocore.config import AioConfig  # pyright: ignore[reportMissingTypeStubs]
+    from aiobotocore.httpsession import AIOHTTPSession  # pyright: ignore[reportMissingTypeStubs]
+
+    class HttpSession(AIOHTTPSession):
+        # aiobotocore has no public way to change the context.
+        def _get_ssl_context(self) -> ssl.SSLContext:
+            return with_usual_trust(super()._get_ssl_context())
+
+    return AioConfig(http_session_cls=HttpSession, **options)
 
 
 def region_of(environment: Mapping[str, str], profile: Mapping[str, Any]) -> str | None:

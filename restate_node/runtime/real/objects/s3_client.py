@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
-from restate_node.runtime.real.aws_session import open_session
+from restate_node.runtime.real.aws_session import client_config, open_session
 from restate_node.runtime.real.aws_thread import AwsThread
 from restate_node.types.options.snapshots import SnapshotOptions
 
@@ -58,7 +58,6 @@ class S3Client:
         return await call(self._client)
 
     async def _connected(self) -> Client:
-        from aiobotocore.config import AioConfig  # pyright: ignore[reportMissingTypeStubs]
         from botocore import handlers  # pyright: ignore[reportMissingTypeStubs]
 
         options = self._options
@@ -67,7 +66,7 @@ class S3Client:
         endpoint = options.aws_endpoint_url or _usual_endpoint(profile)
         # aiohttp would wait for a service's "100 Continue" without end, and not every one sends it.
         session.unregister("before-call.s3", cast("Any", handlers).add_expect_header)
-        configuration = AioConfig(
+        configuration = client_config(
             connect_timeout=CONNECT_SECONDS_MAX,
             read_timeout=SILENCE_SECONDS_MAX,
             max_pool_connections=CONNECTIONS_MAX,

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from restate_node.runtime.real.aws_session import open_session
+from restate_node.runtime.real.aws_session import client_config, open_session
 
 CLIENTS_MAX: Final = 32
 CONNECTIONS_MAX: Final = 1000
@@ -107,11 +107,9 @@ class LambdaClients:
         await self._opened.pop(idle).resources.aclose()
 
     async def _open(self, region: str, role: str | None) -> _Opened:
-        from aiobotocore.config import AioConfig  # pyright: ignore[reportMissingTypeStubs]
-
         session = await self._session_of(region, role)
         connect_seconds = self.options.connect_timeout_ms / 1000
-        configuration = AioConfig(
+        configuration = client_config(
             connect_timeout=connect_seconds,
             read_timeout=FUNCTION_SECONDS_MAX + connect_seconds,
             max_pool_connections=CONNECTIONS_MAX,
@@ -125,7 +123,6 @@ class LambdaClients:
 
     async def _session_of(self, region: str, role: str | None) -> Any:
         from aiobotocore import credentials  # pyright: ignore[reportMissingTypeStubs]
-        from aiobotocore.config import AioConfig  # pyright: ignore[reportMissingTypeStubs]
         from aiobotocore.session import AioSession  # pyright: ignore[reportMissingTypeStubs]
 
         if self._session is None:
@@ -133,7 +130,7 @@ class LambdaClients:
         own = self._session
         if role is None:
             return own
-        limits = AioConfig(connect_timeout=STS_SECONDS_MAX, read_timeout=STS_SECONDS_MAX)
+        limits = client_config(connect_timeout=STS_SECONDS_MAX, read_timeout=STS_SECONDS_MAX)
         fetcher = credentials.AioAssumeRoleCredentialFetcher(
             client_creator=partial(own.create_client, region_name=region, config=limits),
             source_credentials=await own.get_credentials(),

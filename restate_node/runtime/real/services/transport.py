@@ -36,6 +36,7 @@ from restate_node.runtime.real.services.stream import (
     ServiceStream,
     ServiceTransportOptions,
 )
+from restate_node.runtime.real.sockets.trust import client_context
 from restate_node.runtime.request_identity import RequestSigner, Unsigned
 from restate_node.runtime.service_addresses import is_listed, parse_service_uri
 from restate_node.runtime.services import (
@@ -163,7 +164,7 @@ class RealServiceTransport:
         self,
         options: ServiceTransportOptions | None = None,
         signer: RequestSigner | None = None,
-        security: Callable[[], ssl.SSLContext] = ssl.create_default_context,
+        security: Callable[[], ssl.SSLContext] = client_context,
         meters: Meters | None = None,
     ) -> None:
         self._options = options or ServiceTransportOptions()

@@ -12,12 +12,16 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import structlog
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from restate_node.runtime.real.sockets.trust import with_usual_trust
 from restate_node.types.options.tls import TlsOptions
 
 logger = structlog.get_logger(__name__)
@@ -93,10 +97,25 @@ class Certificates:
             self._trust(for_nodes)
         for context in (for_clients, for_nodes, calling):
             context.minimum_version = ssl.TLSVersion.TLSv1_2
+            with_usual_trust(context)
             self._identify(context)
+        if options.require_client_auth:
+            self._check_usage()
         for_clients.set_alpn_protocols(ALPN)
         for_nodes.set_alpn_protocols(ALPN)
         return Contexts(for_clients, for_nodes, calling)
+
+    def _check_usage(self) -> None:
+        """Other nodes would only reset the connection, and not say why."""
+        name = self._options.cert_file
+        with suppress(x509.ExtensionNotFound, ValueError, OSError):
+            own = x509.load_pem_x509_certificate(Path(name or "").read_bytes())
+            usages = own.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+            if ExtendedKeyUsageOID.CLIENT_AUTH not in usages:
+                logger.warning(
+                    "nodes will reject this certificate: get one that also allows clientAuth",
+                    file=name,
+                )
 
     def _trust(self, context: ssl.SSLContext) -> None:
         for name in self._options.ca_files:

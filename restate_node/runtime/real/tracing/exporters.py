@@ -9,10 +9,13 @@ from __future__ import annotations
 import json
 import logging
 import math
+import os
+import ssl
 from base64 import b64decode
 from collections.abc import Sequence
+from functools import cached_property
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.request import Request, urlopen
 
 import structlog
@@ -21,6 +24,7 @@ from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
+from restate_node.runtime.real.sockets.trust import client_context, with_usual_trust
 from restate_node.types.options.tracing import OtlpProtocol
 
 logger = structlog.get_logger(__name__)
@@ -29,6 +33,7 @@ WARNING_INTERVAL_S: Final = 60.0
 PROBE_SPANS_MAX: Final = 64
 JSON_TIMEOUT_S: Final = 10.0
 REASON_CHARACTERS_MAX: Final = 300
+_CA_VARIABLES: Final = ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE")
 _IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
 
 
@@ -82,9 +87,22 @@ def exporter_for(protocol: OtlpProtocol, url: str, headers: dict[str, str]) -> S
         case OtlpProtocol.HTTP_PROTOBUF:
             from opentelemetry.exporter.otlp.proto.http import trace_exporter as over_http
 
-            return over_http.OTLPSpanExporter(url, headers=headers or None)
+            return over_http.OTLPSpanExporter(url, headers=headers or None, session=_session())
         case OtlpProtocol.HTTP_JSON:
             return _JsonExporter(url, headers)
+
+
+def _session() -> Any:
+    """A session whose rules of trust do not depend on the release of Python."""
+    from requests import Session
+    from requests.adapters import HTTPAdapter
+
+    # The context begins without authorities: the exporter names a file for each request.
+    context = with_usual_trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    session, adapter = Session(), HTTPAdapter()
+    cast("Any", adapter).poolmanager.connection_pool_kw["ssl_context"] = context
+    session.mount("https://", adapter)
+    return session
 
 
 class _JsonExporter(SpanExporter):
@@ -93,12 +111,18 @@ class _JsonExporter(SpanExporter):
     def __init__(self, url: str, headers: dict[str, str]) -> None:
         self._url = url
         self._headers = headers | {"content-type": "application/json"}
+        self._ca_file = next(filter(None, map(os.environ.get, _CA_VARIABLES)), None)
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext | None:
+        return client_context(self._ca_file) if self._url.startswith("https:") else None
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
         """Raises OSError, which the batch processor logs."""
         text = MessageToJson(encode_spans(spans), indent=None, use_integers_for_enums=True)
         body = json.dumps(json.loads(text, object_hook=_with_hex_ids)).encode()
-        with urlopen(Request(self._url, body, self._headers), timeout=JSON_TIMEOUT_S):
+        request = Request(self._url, body, self._headers)
+        with urlopen(request, timeout=JSON_TIMEOUT_S, context=self._context):
             return SpanExportResult.SUCCESS
 
 

@@ -222,3 +222,26 @@ def test_unusable_files_are_named(
     """Goal: one line that says which file. How: a file that is missing, or another kind."""
     with pytest.raises(CertificateError, match=words):
         Certificates(spoil(options(Authority(tmp_path))))
+
+
+def test_an_intermediate_authority_is_enough(runner: asyncio.Runner, tmp_path: Path) -> None:
+    """Goal: neither side needs the root. How: a node calls itself, and both check certificates."""
+    own = options(Authority(tmp_path, is_intermediate=True))
+    contexts = Certificates(replace(own, require_client_auth=True)).newest
+
+    async def scenario() -> None:
+        async with serving(TlsPort(lambda: contexts.for_nodes, is_required=True)) as address:
+            assert await said(address, contexts.calling) == b"hello"
+
+    runner.run(scenario())
+
+
+@pytest.mark.parametrize("is_for_clients", [False, True])
+def test_a_certificate_only_for_servers_is_named(tmp_path: Path, is_for_clients: bool) -> None:
+    """Goal: the log says why nodes will reset connections. How: with the usage, and without."""
+    authority = Authority(tmp_path)
+    own = replace(options(authority), require_client_auth=True)
+    authority.sign("n1", is_for_clients=is_for_clients)
+    with structlog.testing.capture_logs() as logs:
+        Certificates(own)
+    assert any("clientAuth" in line["event"] for line in logs) != is_for_clients

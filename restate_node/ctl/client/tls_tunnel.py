@@ -1,0 +1,99 @@
+"""TLS to a node whose certificate the operator accepts, but gRPC does not.
+
+    gRPC, in plaintext ─▶ a unix socket that only this user can reach ─▶ Python's TLS ─▶ node
+
+gRPC always demands a host name in the certificate, and does not know the authorities of the system.
+The tunnel accepts:
+
+    --insecure-skip-tls-verify   any certificate
+    --tls-ca                     one that these authorities have signed, with only a SPIFFE id
+    neither                      one for the host, from an authority that the system trusts
+
+Used by `ctl.client.link`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from restate_node.ctl.client.address import Address
+from restate_node.ctl.settings import Credentials
+from restate_node.runtime.tasks import task_group
+
+PIECE_BYTES_MAX: Final = 256 * 1024
+
+
+class TlsTunnel:
+    """`open` it, and `close` it in any case."""
+
+    def __init__(self, address: Address, tls: Credentials) -> None:
+        host, _, port = address.target.rpartition(":")
+        self._host, self._port, self._tls = host.strip("[]"), port, tls
+        self._resources = ExitStack()
+
+    async def open(self) -> str | None:
+        """The target for gRPC. None if the node cannot be reached this way, either."""
+        try:
+            _, trial = await self._connect()
+            trial.transport.abort()
+            path = Path(self._resources.enter_context(TemporaryDirectory())) / "tunnel"
+            self._resources.callback((await asyncio.start_unix_server(self._relay, path)).close)
+        except OSError:
+            return None
+        return f"unix:{path}"
+
+    async def close(self) -> None:
+        """End all connections to the node, and remove the socket."""
+        self._resources.close()
+        await asyncio.sleep(0)  # transports close their sockets in the next turn
+
+    async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # Python 3.11 logs a traceback if the end of the program cancels a connection's task.
+        with closing(writer), suppress(OSError, asyncio.CancelledError):
+            from_node, to_node = await self._connect()
+            async with task_group() as group:
+                group.create_task(_copy(reader, to_node, to_node.transport.abort))
+                await _copy(from_node, writer, writer.close)
+
+    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Raises OSError, also for a certificate that is not accepted."""
+        context = _context(self._tls)
+        reader, writer = await asyncio.open_connection(self._host, self._port, ssl=context)
+        self._resources.callback(writer.transport.abort)
+        if context.verify_mode is ssl.CERT_REQUIRED and not context.check_hostname:
+            names = writer.get_extra_info("peercert").get("subjectAltName", ())
+            if not names or not all(name.startswith("spiffe://") for _, name in names):
+                raise ssl.CertificateError
+        return reader, writer
+
+
+def _context(tls: Credentials) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_alpn_protocols(["h2"])
+    context.check_hostname = tls.ca is None and not tls.is_anybody_trusted
+    if tls.is_anybody_trusted:
+        context.verify_mode = ssl.CERT_NONE
+    elif tls.ca is None:
+        context.load_default_certs()
+    else:
+        context.load_verify_locations(tls.ca)
+    if tls.certificate is not None:
+        context.load_cert_chain(tls.certificate, tls.key, password="")
+    return context
+
+
+async def _copy(
+    source: asyncio.StreamReader, target: asyncio.StreamWriter, end: Callable[[], None]
+) -> None:
+    with suppress(OSError):
+        while piece := await source.read(PIECE_BYTES_MAX):
+            target.write(piece)
+            await target.drain()
+    end()
