@@ -7,49 +7,74 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import re
 import signal
 import sys
+from codecs import BOM_UTF8
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 from urllib.parse import urlsplit
 
 from restate_node import __version__
-from restate_node.ingest.producer import CannotIngest, open_channel
+from restate_node.ingest.cluster import CannotIngest, Cluster, open_channel
+from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
-from restate_node.types.execution.scopes import parse_scope
 
 INGRESS_DEFAULT: Final = "http://localhost:8080"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point; returns the exit code."""
-    parser = _parser()
-    arguments = parser.parse_intermixed_args(argv)
-    if len({route.topic for route in arguments.routes}) < len(arguments.routes):
-        parser.error("a topic has two routes: run restate-ingest twice, with two groups")
+    arguments = _parse(argv)
     code = 0
     try:
         asyncio.run(_run(arguments))
     except* CannotIngest as errors:
-        print(f"restate-ingest: {errors.exceptions[0]}", file=sys.stderr)
+        print(f"restate-ingest: {_first(errors)}", file=sys.stderr)
         code = 1
     return code
+
+
+def _first(error: BaseException) -> BaseException:
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    return _first(cast("BaseExceptionGroup[BaseException]", error).exceptions[0])
+
+
+def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
+    """The arguments, with `routes` by topic and all `properties` together."""
+    parser = _parser()
+    arguments = parser.parse_intermixed_args(argv)
+    try:
+        routes = [Route.parse(text, arguments.scope) for text in arguments.routes]
+    except ValueError as error:
+        parser.error(str(error))
+    arguments.routes = {route.topic: route for route in routes}
+    if len(arguments.routes) < len(routes):
+        parser.error("a topic has two routes: run restate-ingest twice, with two groups")
+    arguments.properties = dict([*arguments.properties_file, *arguments.property])
+    for option, name in (("brokers", "bootstrap.servers"), ("group", "group.id")):
+        if (value := getattr(arguments, option)) is not None:
+            arguments.properties[name] = value
+        elif name not in arguments.properties:
+            parser.error(f"give --{option}, or the property {name}")
+    return arguments
 
 
 async def _run(arguments: argparse.Namespace) -> None:
     if find_spec("confluent_kafka") is None:
         raise CannotIngest("the Kafka client is missing: run pip install 'restate-node[kafka]'")
+    from restate_node.ingest.brokers import Partition
     from restate_node.ingest.kafka import Subscription, consume
 
-    own = {"bootstrap.servers": arguments.brokers, "group.id": arguments.group}
     subscription = Subscription(
-        properties=dict([*arguments.properties_file, *arguments.property]) | own,
-        routes={route.topic: route for route in arguments.routes},
-        scope=arguments.scope,
+        properties=arguments.properties,
+        routes=arguments.routes,
         skips_bad_records=arguments.skip_bad_records,
+        new_from={Partition(topic, number): first for topic, number, first in arguments.new_from},
     )
     task = asyncio.current_task()
     assert task is not None, "asyncio.run makes a task"
@@ -60,7 +85,7 @@ async def _run(arguments: argparse.Namespace) -> None:
                 await stack.enter_async_context(open_channel(url, arguments.ca_file))
                 for url in arguments.ingress or [INGRESS_DEFAULT]
             ]
-            await consume(subscription, channels)
+            await consume(subscription, Cluster(channels))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -72,12 +97,11 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "routes",
         nargs="+",
-        type=_checked(Route.parse),
         metavar="ROUTE",
         help="TOPIC=Service/handler, or TOPIC=Object/{key}/handler to use the key of each record",
     )
-    add("--brokers", required=True, metavar="HOST:PORT,…", help="bootstrap servers of Kafka")
-    add("--group", required=True, help="consumer group; a new group delivers all records again")
+    add("--brokers", metavar="HOST:PORT,…", help="bootstrap servers of Kafka")
+    add("--group", help="consumer group; a new group delivers all records again")
     add(
         "--ingress",
         action="append",
@@ -85,8 +109,8 @@ def _parser() -> argparse.ArgumentParser:
         metavar="URL",
         help=f"ingress of a node; repeatable ({INGRESS_DEFAULT})",
     )
-    add("--ca-file", type=_checked(_content), metavar="FILE", help="authorities for https://")
-    add("--scope", type=_checked(parse_scope), help="make all calls in this scope")
+    add("--ca-file", type=_checked(_pem), metavar="FILE", help="authorities for https://")
+    add("--scope", help="the scope of all routes that name none")
     add(
         "-X",
         "--property",
@@ -101,9 +125,17 @@ def _parser() -> argparse.ArgumentParser:
         default=[],
         type=_checked(_properties),
         metavar="FILE",
-        help="such properties, one a line; use it for passwords",
+        help="a properties file with such properties; use it for passwords",
     )
     add("--skip-bad-records", action="store_true", help="log records that cannot become calls")
+    add(
+        "--new-from",
+        action="append",
+        default=[],
+        type=_checked(_new_from),
+        metavar="TOPIC/PARTITION=OFFSET",
+        help="the first new record, if Kafka has lost records and uses their offsets again",
+    )
     add("--version", action="version", version=f"restate-ingest {__version__}")
     return parser
 
@@ -127,8 +159,12 @@ def _url(text: str) -> str:
     return text
 
 
-def _content(path: str) -> bytes:
-    return Path(path).read_bytes()
+def _pem(path: str) -> bytes:
+    """gRPC rejects byte-order marks, and would only say so at each retry."""
+    content = Path(path).read_bytes().replace(BOM_UTF8, b"")
+    if b"-----BEGIN" not in content:
+        raise ValueError(f"{path} holds no certificates in PEM format")
+    return content
 
 
 def _property(text: str) -> tuple[str, str]:
@@ -139,8 +175,13 @@ def _property(text: str) -> tuple[str, str]:
 
 
 def _properties(path: str) -> list[tuple[str, str]]:
-    lines = map(str.strip, _content(path).decode().splitlines())
-    return [_property(line) for line in lines if line and not line.startswith("#")]
+    return parse_properties(Path(path).read_bytes())
+
+
+def _new_from(text: str) -> tuple[str, int, int]:
+    if (found := re.fullmatch(r"(.+)/([0-9]+)=([0-9]+)", text)) is None:
+        raise ValueError(f"{text!r} is not TOPIC/PARTITION=OFFSET")
+    return found[1], int(found[2]), int(found[3])
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
 """Consumes Kafka topics as a member of a group, and pushes their records to a cluster.
 
-    Kafka partition ─▶ Producer ─▶ ingress ─▶ acknowledged ─▶ offset of the group
+    poll ─▶ inboxes ─▶ are the topics still the same? ─▶ open new partitions ─▶ their feeds
 
 Each Kafka partition is one producer, whose id is the same in every member of the group, and Kafka's
-offsets are its offsets. The group's offset never passes an acknowledgement. So after a crash or a
-rebalance the next owner repeats some records and skips none, and the cluster drops the duplicates.
-This holds even while a former owner is still sending.
+offsets are its offsets. `ingest.opening` checks that they still mean the same records. Whenever
+that comes into doubt, the member delivers what it has taken, leaves the group and joins again,
+which repeats the check.
 
 librdkafka does its input and output in threads of its own. It calls back only within `poll` and
 `close`, so all code here runs on the event loop.
@@ -14,31 +14,41 @@ librdkafka does its input and output in threads of its own. It calls back only w
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Any, Final, NoReturn
 
-import grpc
 import structlog
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
-from restate_node import __version__
-from restate_node.ingest.producer import CannotIngest, Producer
-from restate_node.ingest.routes import BadRecord, Route
+from restate_node.ingest.brokers import Brokers, Partition, Topic, is_end
+from restate_node.ingest.cluster import CannotIngest, Cluster
+from restate_node.ingest.feed import Feed, FeedContext, OffsetsChanged
+from restate_node.ingest.opening import Opener
+from restate_node.ingest.routes import Route
 from restate_node.runtime.tasks import task_group
-from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)
 
-PENDING_BYTES_MAX: Final = 1024 * 1024
-"""The limit for one partition. Above it, the consumer stops fetching that partition."""
+PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The limit for all partitions. Above it, the member takes no records."""
 RECORDS_PER_TURN_MAX: Final = 500
-IDLE_PAUSE_S: Final = 0.02
-METADATA_TIMEOUT_S: Final = 15.0
-DEFAULT_PROPERTIES: Final = {"auto.offset.reset": "earliest", "client.id": "restate-ingest"}
-FIXED_PROPERTIES: Final = {"enable.auto.offset.store": "false", "enable.auto.commit": "true"}
-"""librdkafka commits in the background, but only the offsets that `_committed` stores."""
+IDLE_PAUSE_S: Final = 0.04
+TOPICS_AGE_S_MAX: Final = 0.2
+REJOIN_PAUSE_S: Final = 1.0
+DEFAULT_PROPERTIES: Final = {
+    "auto.offset.reset": "earliest",
+    "client.id": "restate-ingest",
+    # A pause discards what librdkafka has fetched ahead, by default up to 64 MiB.
+    "queued.max.messages.kbytes": "2048",
+    "fetch.queue.backoff.ms": "10",
+}
+FIXED_PROPERTIES: Final = {
+    # librdkafka commits in the background, but only the offsets that the feeds store.
+    "enable.auto.offset.store": "false",
+    "enable.auto.commit": "true",
+}
+_Code: Any = KafkaError
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,157 +59,184 @@ class Subscription:
     """The configuration properties of librdkafka."""
     routes: Mapping[str, Route]
     """By topic."""
-    scope: str | None
     skips_bad_records: bool
+    new_from: Mapping[Partition, int]
 
 
-@dataclass(slots=True)
-class _Assigned:
-    producer: Producer
-    task: asyncio.Task[None]
-    is_paused: bool = False
-
-
-async def consume(subscription: Subscription, channels: Sequence[grpc.aio.Channel]) -> None:
-    """Consume until cancelled. Raises CannotIngest, in an exception group."""
-    async with task_group() as group:
-        try:
-            await _Member(subscription, channels, group.create_task).run()
-        except KafkaException as error:
-            raise CannotIngest(f"Kafka: {error.args[0].str()}") from None
+async def consume(subscription: Subscription, cluster: Cluster) -> None:
+    """Consume until cancelled. Raises CannotIngest, perhaps in an exception group."""
+    for name, value in FIXED_PROPERTIES.items():
+        if subscription.properties.get(name, value) != value:
+            raise CannotIngest(f"restate-ingest sets {name} itself: remove this property")
+    properties = {**DEFAULT_PROPERTIES, **subscription.properties, **FIXED_PROPERTIES}
+    # Only this event shows the offsets of transaction markers at the end of a partition.
+    properties["enable.partition.eof"] = "true"
+    try:
+        topics = await Brokers(properties).topics(subscription.routes)
+    except KafkaException as error:
+        raise CannotIngest(f"Kafka: {error.args[0].str()}") from None
+    if missing := sorted(subscription.routes.keys() - topics):
+        raise CannotIngest(f"Kafka has no topic {missing[0]!r} for this client: create it first")
+    while True:
+        reason = await _Member(subscription, properties, cluster, topics).run()
+        logger.warning("joining the group again", reason=reason)
+        await asyncio.sleep(REJOIN_PAUSE_S)
 
 
 class _Member:
-    """One member of the consumer group."""
+    """One membership in the consumer group. Its clients are new, so they know no former topic."""
 
     def __init__(
         self,
         subscription: Subscription,
-        channels: Sequence[grpc.aio.Channel],
-        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        properties: Mapping[str, str],
+        cluster: Cluster,
+        first_topics: Mapping[str, Topic],
     ) -> None:
-        if fixed := sorted(FIXED_PROPERTIES.keys() & subscription.properties.keys()):
-            raise CannotIngest(f"restate-ingest sets {fixed[0]} itself: remove this property")
+        self._first_topics = first_topics
         self._subscription = subscription
-        self._channels = channels
-        self._spawn = spawn
-        self._assigned: dict[tuple[str, int], _Assigned] = {}
-        self._cluster_id = ""
-        self._is_closing = False
-        self._consumer = Consumer(
-            {**DEFAULT_PROPERTIES, **subscription.properties, **FIXED_PROPERTIES}
-        )
+        self._properties = properties
+        self._cluster = cluster
+        self._brokers = Brokers(properties)
+        self._inboxes: dict[Partition, list[Any]] = {}
+        """The polled messages of each assigned partition."""
+        self._feeds: dict[Partition, Feed] = {}
+        self._were_brokers_down = False
 
-    async def run(self) -> None:
-        """Consume until cancelled, then commit the offsets and leave the group."""
+    async def run(self) -> str:
+        """Join the group, consume, and leave. Returns why it has left."""
+        async with task_group() as group:
+            consumer = Consumer({**self._properties, "error_cb": self._note_error})
+            try:
+                reason = await self._consume_until_doubt(consumer, group)
+                # The next check must see all that this member has sent.
+                for feed in self._feeds.values():
+                    await feed.drained()
+                    feed.forget_offset()
+                return reason
+            finally:
+                self._revoke(consumer, [TopicPartition(*each) for each in self._inboxes])
+                consumer.close()
+                self._inboxes.clear()
+
+    async def _consume_until_doubt(self, consumer: Consumer, group: asyncio.TaskGroup) -> str:
+        subscription = self._subscription
         try:
-            self._find_topics()
-            topics = list(self._subscription.routes)
-            self._consumer.subscribe(topics, on_assign=self._assign, on_revoke=self._revoke)
-            while True:
-                has_more = await self._poll()
-                await asyncio.sleep(0 if has_more else IDLE_PAUSE_S)
-        finally:
-            self._is_closing = True
-            self._consumer.close()
-            self._assigned.clear()
+            prefix = f"kafka/{await self._brokers.cluster_id()}/{self._properties['group.id']}"
+            opener = Opener(
+                self._brokers, self._cluster, prefix, subscription.new_from, self._first_topics
+            )
+            skips = subscription.skips_bad_records
+            context = FeedContext(consumer, self._cluster, opener, group.create_task, skips)
+            await self._consume(context)
+        except OffsetsChanged as change:
+            if self._cluster.keeps_bookmarks:
+                return str(change)
+            raise CannotIngest(f"{change}: continue with a new --group") from None
+        except KafkaException as error:
+            if error.args[0].fatal():
+                raise CannotIngest(f"Kafka: {error.args[0].str()}") from None
+            return f"Kafka: {error.args[0].str()}"
 
-    def _find_topics(self) -> None:
-        metadata = cast(Any, self._consumer).list_topics(timeout=METADATA_TIMEOUT_S)
-        self._cluster_id = metadata.cluster_id or ""
-        for topic in self._subscription.routes:
-            if topic not in metadata.topics:
-                raise CannotIngest(f"Kafka has no topic {topic!r} for this client: create it first")
+    async def _consume(self, context: FeedContext) -> NoReturn:
+        if not self._cluster.keeps_bookmarks:
+            await self._unchanged(self._first_topics)
+        now_s = asyncio.get_running_loop().time
+        topics, asked_s = await self._brokers.topics(self._subscription.routes), now_s()
+        if topics:
+            context.consumer.subscribe([*topics], on_assign=self._assign, on_revoke=self._revoke)
+        while True:
+            has_more = self._poll(context.consumer)
+            # librdkafka may continue in a new topic at the old offset. So this question comes
+            # after each poll, and before its records leave.
+            if any(self._inboxes.values()) or now_s() > asked_s + TOPICS_AGE_S_MAX:
+                topics, asked_s = await self._unchanged(topics), now_s()
+                await self._open(context, topics)
+                await self._forward()
+            await asyncio.sleep(0 if has_more else IDLE_PAUSE_S)
+
+    async def _unchanged(self, known: Mapping[str, Topic]) -> dict[str, Topic]:
+        """The topics as they are now. Raises OffsetsChanged unless they have the same ids."""
+        topics = await self._brokers.topics(self._subscription.routes)
+        for name in sorted(known.keys() | topics.keys()):
+            if name not in topics:
+                raise OffsetsChanged(f"topic {name} was deleted")
+            if name not in known or known[name].id != topics[name].id:
+                raise OffsetsChanged(f"topic {name} was created again")
+        return topics
 
     # ------------------------------------------------------------ rebalances
 
     def _assign(self, _: Consumer, partitions: list[TopicPartition]) -> None:
-        for each in () if self._is_closing else partitions:
-            producer = self._producer(each.topic, each.partition)
-            task = self._spawn(producer.run())
-            self._assigned[each.topic, each.partition] = _Assigned(producer, task)
+        for each in partitions:
+            self._inboxes[Partition(each.topic, each.partition)] = []
             logger.info("partition assigned", topic=each.topic, partition=each.partition)
 
     def _revoke(self, _: Consumer, partitions: list[TopicPartition]) -> None:
         for each in partitions:
-            if (assigned := self._assigned.pop((each.topic, each.partition), None)) is not None:
-                assigned.task.cancel()
+            partition = Partition(each.topic, each.partition)
+            if self._inboxes.pop(partition, None) is not None:
                 logger.info("partition revoked", topic=each.topic, partition=each.partition)
-                if assigned.is_paused:  # a pause would outlast the assignment
-                    self._consumer.resume([each])
+            if (feed := self._feeds.pop(partition, None)) is not None:
+                feed.close()
 
-    def _producer(self, topic: str, partition: int) -> Producer:
-        subscription = self._subscription
-        group = subscription.properties["group.id"]
-        start = pb.IngestionStart(
-            producer_id=f"kafka/{self._cluster_id}/{group}/{topic}/{partition}",
-            integration=f"restate-ingest/{__version__}",
-            deduplication_mode=pb.OFFSET_BASED,
-            defaults=subscription.routes[topic].defaults(partition),
-        )
-        if subscription.scope is not None:
-            start.defaults.scope = subscription.scope
-        first = partition % len(self._channels)
-        channels = [*self._channels[first:], *self._channels[:first]]
-        return Producer(channels, start, lambda offset: self._committed(topic, partition, offset))
+    async def _open(self, context: FeedContext, topics: Mapping[str, Topic]) -> None:
+        """Create the feeds of new partitions. One without a leader must not hold up the others."""
+        new = [p for p in self._inboxes.keys() - self._feeds if p.number in topics[p.topic].online]
+        openings = await context.opener.open(new, topics)
+        seeks = {p: one.seek_to for p, one in openings.items() if one.seek_to is not None}
+        if seeks:
+            # Commit first: once the cluster knows a series, members trust the group's offset.
+            _commit(context.consumer, [partition.at(offset) for partition, offset in seeks.items()])
+        for partition, offset in seeks.items():
+            context.consumer.seek(partition.at(offset))
+            self._inboxes[partition].clear()
+        for partition, opening in openings.items():
+            route, topic = self._subscription.routes[partition.topic], topics[partition.topic]
+            self._feeds[partition] = Feed(context, partition, route, topic.id, opening)
 
     # ------------------------------------------------------------ records
 
-    async def _poll(self) -> bool:
-        """Take the records that have arrived. True if there may be more."""
+    def _poll(self, consumer: Consumer) -> bool:
+        """Put the messages that have arrived into the inboxes. True if there may be more."""
+        if sum(feed.pending_bytes for feed in self._feeds.values()) > PENDING_BYTES_MAX:
+            return False
         for _ in range(RECORDS_PER_TURN_MAX):
-            message = self._consumer.poll(0)
+            message: Any = consumer.poll(0)
+            if self._were_brokers_down:
+                raise KafkaException(KafkaError(_Code._ALL_BROKERS_DOWN, "all brokers were down"))
             if message is None:
                 return False
-            if (error := message.error()) is None:
-                await self._take(message)
-            else:
-                _report(error)
+            error = message.error()
+            if error is None or error.code() in (_Code._PARTITION_EOF, _Code._AUTO_OFFSET_RESET):
+                self._inboxes[Partition(message.topic(), message.partition())].append(message)
+            elif error.fatal():
+                raise KafkaException(error)
+            else:  # librdkafka recovers by itself
+                logger.warning("Kafka reports an error", reason=error.str())
         return True
 
-    async def _take(self, message: Any) -> None:
-        topic, partition, offset = message.topic(), message.partition(), message.offset()
-        assigned, route = self._assigned[topic, partition], self._subscription.routes[topic]
-        _, timestamp_ms = message.timestamp()
-        try:
-            assigned.producer.send(
-                route.call(offset, timestamp_ms, message.key(), message.value(), _headers(message))
-            )
-        except BadRecord as error:
-            await self._reject(f"{topic}, partition {partition}, offset {offset}: {error}")
-        if assigned.producer.pending_bytes > PENDING_BYTES_MAX and not assigned.is_paused:
-            assigned.is_paused = True
-            self._consumer.pause([TopicPartition(topic, partition)])
+    def _note_error(self, error: KafkaError) -> None:
+        """A broker that restarts alone may come back with an older log, and no sign of it."""
+        if error.code() == _Code._ALL_BROKERS_DOWN and self._feeds:
+            self._were_brokers_down = True
 
-    async def _reject(self, reason: str) -> None:
-        """Skip a bad record, or fail once the records before it are delivered."""
-        if self._subscription.skips_bad_records:
-            logger.warning("record skipped", reason=reason)
-            return
-        producers = [assigned.producer for assigned in self._assigned.values()]
-        while any(producer.pending_bytes for producer in producers):  # noqa: ASYNC110, only once
-            await asyncio.sleep(IDLE_PAUSE_S)
-        raise CannotIngest(f"{reason}; --skip-bad-records continues without such records")
-
-    def _committed(self, topic: str, partition: int, offset: int) -> None:
-        if (assigned := self._assigned.get((topic, partition))) is None:
-            return
-        with suppress(KafkaException):  # the partition is lost: its next owner repeats the records
-            self._consumer.store_offsets(offsets=[TopicPartition(topic, partition, offset + 1)])
-        if assigned.is_paused and assigned.producer.pending_bytes <= PENDING_BYTES_MAX // 2:
-            assigned.is_paused = False
-            self._consumer.resume([TopicPartition(topic, partition)])
+    async def _forward(self) -> None:
+        for partition, feed in self._feeds.items():
+            inbox = self._inboxes[partition]
+            for message in inbox:
+                if message.error() is not None and not is_end(message):
+                    await feed.drained()
+                    raise CannotIngest(
+                        f"{partition}: {message.error().str()}; reset the group's offset, or set "
+                        "auto.offset.reset=earliest"
+                    )
+                await feed.take(message)
+            inbox.clear()
 
 
-def _headers(message: Any) -> list[tuple[str, bytes | None]]:
-    try:
-        return message.headers() or []
-    except (UnicodeDecodeError, SystemError):
-        raise BadRecord("the name of a header is not UTF-8") from None
-
-
-def _report(error: KafkaError) -> None:
-    """librdkafka recovers by itself from errors that are not fatal."""
-    if error.fatal():
-        raise KafkaException(error)
-    logger.warning("Kafka reports an error", reason=error.str())
+def _commit(consumer: Consumer, offsets: list[TopicPartition]) -> None:
+    """Raises KafkaException, also if this member no longer owns the partitions."""
+    for each in consumer.commit(offsets=offsets, asynchronous=False):
+        if each.error is not None:
+            raise KafkaException(each.error)

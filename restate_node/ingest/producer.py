@@ -1,63 +1,45 @@
 """A client of the ingestion stream that delivers each record exactly once.
 
-    send ─▶ unsent ─▶ within the window ─▶ unacknowledged ─▶ on_committed
+    send ─▶ unsent ─▶ within the window ─▶ unacknowledged ─▶ on_progress
                ▲                                 │
                └──── the stream broke: open one at the next node
 
 The cluster drops the records that it gets twice. `protocol.ingestion.stream` is the other side.
+
+There may be more producers than streams. They then take turns: a producer closes its stream when it
+is idle or has had its time, and asks for another one when it has records.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
-from itertools import cycle
 from typing import Final, TypeAlias
-from urllib.parse import urlsplit
 
 import grpc
 import structlog
 
+from restate_node.ingest.cluster import (
+    PAUSE_S_MAX,
+    PAUSE_S_MIN,
+    PERMANENT,
+    CannotIngest,
+    Cluster,
+    reason_of,
+)
 from restate_node.runtime.tasks import task_group
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
-from restate_node.wire.ingestion import PATH
+from restate_node.wire.ingestion import PATH, exceeded_limit
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)
 
 Call: TypeAlias = "grpc.aio.StreamStreamCall[pb.IngestionRequest, pb.IngestionResponse]"
 
-PAUSE_S_MIN: Final = 0.1
-PAUSE_S_MAX: Final = 5.0
-_TEMPORARY: Final = (pb.ERROR_KIND_UNKNOWN, pb.ERROR_KIND_SHUTTING_DOWN)
-_PERMANENT: Final = (
-    grpc.StatusCode.UNIMPLEMENTED,
-    grpc.StatusCode.UNAUTHENTICATED,
-    grpc.StatusCode.PERMISSION_DENIED,
-)
-_CHANNEL_OPTIONS: Final = (
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.keepalive_time_ms", 20_000),
-    ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.max_reconnect_backoff_ms", 2_000),
-)
-"""Pings find a node that has vanished without closing its connections."""
-
-
-class CannotIngest(Exception):
-    """A retry would fail, too. The text is one line for the operator."""
-
-
-def open_channel(url: str, authorities: bytes | None = None) -> grpc.aio.Channel:
-    """A channel to an ingress. Without `authorities`, TLS trusts the usual public ones."""
-    address = urlsplit(url)
-    if address.scheme == "https":
-        credentials = grpc.ssl_channel_credentials(authorities)
-        return grpc.aio.secure_channel(address.netloc, credentials, _CHANNEL_OPTIONS)
-    target = address.netloc if address.port else f"{address.netloc}:80"
-    return grpc.aio.insecure_channel(target, _CHANNEL_OPTIONS)
+TURN_S: Final = 1.0
+_REJECTIONS: Final = (pb.ERROR_KIND_NOT_FOUND, pb.ERROR_KIND_BAD_REQUEST)
 
 
 class Producer:
@@ -65,86 +47,142 @@ class Producer:
 
     def __init__(
         self,
-        channels: Sequence[grpc.aio.Channel],
+        cluster: Cluster,
         start: pb.IngestionStart,
-        on_committed: Callable[[int], None],
+        on_progress: Callable[[int], None],
+        on_too_large: Callable[[int, str], None] | None = None,
     ) -> None:
-        """`on_committed` gets the offset up to which the records are durable."""
-        self._channels = channels
+        """`on_progress` gets the offset below which everything is durable. `on_too_large` gets an
+        offset and a reason; unless it raises, the producer continues without that record.
+        """
+        self._cluster = cluster
         self._start = start
-        self._on_committed = on_committed
+        self._on_progress = on_progress
+        self._on_too_large = on_too_large
         self._unsent: deque[pb.IngestionInvocation] = deque()
         self._unacknowledged: deque[pb.IngestionInvocation] = deque()
         self._window_bytes = FIRST_WINDOW_BYTES
         self._may_write = asyncio.Event()
+        self._is_yielding = False
         self._pause_s = PAUSE_S_MIN
+        self._end = 0
         self.pending_bytes = 0
 
     def send(self, record: pb.IngestionInvocation) -> None:
         """Queue a record. Offsets MUST rise."""
         self._unsent.append(record)
+        self._end = record.offset + 1
         self.pending_bytes += record.ByteSize()
         self._may_write.set()
 
-    async def run(self) -> None:
-        """Deliver records until cancelled. Raises CannotIngest."""
-        name = self._start.producer_id
-        for channel in cycle(self._channels):
-            reason, is_temporary = await self._stream(channel)
-            if not is_temporary:
-                raise CannotIngest(f"{name}: {reason}")
-            logger.warning("stream ended, retrying", producer=name, reason=reason)
+    def pass_over(self, end: int) -> None:
+        """No more records come below this offset."""
+        self._end = end
+        self._report()
+
+    async def run(self, first_node: int = 0) -> None:
+        """Deliver records until cancelled. The first stream opens even without records, so the
+        node reports a wrong handler at once. Raises CannotIngest.
+        """
+        channels = self._cluster.channels(first_node)
+        channel = next(channels)
+        while True:
+            async with self._cluster.streams:
+                failure = await self._stream(channel)
             self._unsent.extendleft(reversed(self._unacknowledged))
             self._unacknowledged.clear()
-            self._window_bytes = FIRST_WINDOW_BYTES
+            if failure is None:
+                await self._until_unsent()
+                continue
+            name = self._start.producer_id
+            logger.warning("stream ended, retrying", producer=name, reason=failure)
             await asyncio.sleep(self._pause_s)
             self._pause_s = min(self._pause_s * 2, PAUSE_S_MAX)
+            channel = next(channels)
 
-    async def _stream(self, channel: grpc.aio.Channel) -> tuple[str, bool]:
-        """Returns why the stream has ended, and whether another one may succeed."""
+    async def _until_unsent(self) -> None:
+        while not self._unsent:
+            self._may_write.clear()
+            await self._may_write.wait()
+
+    async def _stream(self, channel: grpc.aio.Channel) -> str | None:
+        """Returns why the stream has failed, or None. Raises CannotIngest, in a group."""
         encode, decode = pb.IngestionRequest.SerializeToString, pb.IngestionResponse.FromString
         call: Call = channel.stream_stream(PATH, encode, decode)()
+        self._window_bytes, self._is_yielding = FIRST_WINDOW_BYTES, False
         async with task_group() as group:
             writing = group.create_task(self._write(call))
             try:
                 return await self._read(call)
             except grpc.aio.AioRpcError as error:
-                return f"{error.code().name}: {error.details()}", error.code() not in _PERMANENT
+                if error.code() in PERMANENT:
+                    raise CannotIngest(f"{self._start.producer_id}: {reason_of(error)}") from None
+                return reason_of(error)
             finally:
                 writing.cancel()
                 call.cancel()
 
     async def _write(self, call: Call) -> None:
         """The reader reports the end of the call."""
+        now_s = asyncio.get_running_loop().time
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             await call.write(pb.IngestionRequest(start=self._start))
+            turn_ends_s = now_s() + TURN_S
             while True:
-                self._may_write.clear()
-                while self._unsent and self._window_bytes > 0:
-                    record = self._unsent.popleft()
-                    self._unacknowledged.append(record)
-                    self._window_bytes -= record.ByteSize()
-                    await call.write(pb.IngestionRequest(invocation=record))
-                await self._may_write.wait()
+                await self._write_window(call)
+                if self._cluster.streams.locked() and (not self._unsent or now_s() > turn_ends_s):
+                    break
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(TURN_S):
+                        await self._may_write.wait()
+            self._is_yielding = True
+            await call.done_writing()
 
-    async def _read(self, call: Call) -> tuple[str, bool]:
+    async def _write_window(self, call: Call) -> None:
+        """Write what is queued now, as far as the window allows."""
+        self._may_write.clear()
+        for _ in range(len(self._unsent)):
+            if self._window_bytes <= 0:
+                return
+            record = self._unsent.popleft()
+            self._unacknowledged.append(record)
+            self._window_bytes -= record.ByteSize()
+            await call.write(pb.IngestionRequest(invocation=record))
+
+    async def _read(self, call: Call) -> str | None:
         async for response in call:
             if response.HasField("last_committed"):
                 self._acknowledge(response.last_committed)
             if response.HasField("error"):
-                return _text_of(response.error), response.error.kind in _TEMPORARY
+                return self._failure(response.error)
             self._window_bytes += response.window_update.increment_bytes
             self._may_write.set()
-        return "the node closed it", True
+        return None if self._is_yielding and not self._unacknowledged else "the node closed it"
+
+    def _failure(self, error: pb.Error) -> str | None:
+        """What `_stream` returns for this error. Raises CannotIngest."""
+        text = error.message
+        if error.HasField("invocation_offset"):
+            text = f"offset {error.invocation_offset}: {text}"
+        if error.kind in _REJECTIONS:
+            raise CannotIngest(f"{self._start.producer_id}: {text}")
+        if (bytes_max := exceeded_limit(error.message)) is None:
+            return text
+        # The node has not decoded the record, but it has acknowledged all records before it.
+        if self._unacknowledged and self._on_too_large is not None:
+            record = self._unacknowledged[0]
+            if pb.IngestionRequest(invocation=record).ByteSize() > bytes_max:
+                self._on_too_large(record.offset, text)
+                self._acknowledge(record.offset)
+                return None
+        raise CannotIngest(f"{self._start.producer_id}: {text}")
 
     def _acknowledge(self, offset: int) -> None:
         while self._unacknowledged and self._unacknowledged[0].offset <= offset:
             self.pending_bytes -= self._unacknowledged.popleft().ByteSize()
         self._pause_s = PAUSE_S_MIN
-        self._on_committed(offset)
+        self._report()
 
-
-def _text_of(error: pb.Error) -> str:
-    if error.HasField("invocation_offset"):
-        return f"offset {error.invocation_offset}: {error.message}"
-    return error.message
+    def _report(self) -> None:
+        pending = self._unacknowledged or self._unsent
+        self._on_progress(pending[0].offset if pending else self._end)

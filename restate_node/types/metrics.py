@@ -40,6 +40,11 @@ INGESTION_BACKLOG: Final = _INVOCATIONS.gauge(
     "restate_ingestion_backlog_records",
     "Ingested records that are durable, and wait to become invocations.",
 )
+INGESTION_DUPLICATES: Final = _INVOCATIONS.counter(
+    "restate_ingestion_duplicates_total",
+    "Ingested records that were dropped as duplicates. Some follow each crash or rebalance of a "
+    "producer; a steady rise means that its offsets have begun again.",
+)
 INVOCATIONS_PAUSED: Final = _INVOCATIONS.gauge(
     "restate_invocations_paused",
     "Invocations that are paused until an operator resumes them.",

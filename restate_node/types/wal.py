@@ -161,6 +161,13 @@ class Ingest(Whole, frozen=True, tag="ingest"):
     defer: bool
 
 
+class IngestWithBookmark(Ingest, frozen=True, tag="ingest-with-bookmark"):
+    """The same, with the producer's bookmark for the last call."""
+
+    since = Feature.BOOKMARKS.since
+    bookmark: bytes
+
+
 class DrainBacklog(Whole, frozen=True, tag="drain-backlog"):
     """Start the oldest calls in the backlog of a producer."""
 
@@ -385,6 +392,7 @@ Command: TypeAlias = (
     | Invoke
     | KeepPiece
     | Ingest
+    | IngestWithBookmark
     | DrainBacklog
     | AttemptProgress
     | Notify

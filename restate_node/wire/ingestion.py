@@ -8,7 +8,9 @@ other work on a record.
 
 from __future__ import annotations
 
+import re
 import struct
+from collections.abc import Mapping
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
@@ -17,6 +19,7 @@ from restate_node.types.messages.ingestion import (
     Acknowledgement,
     Defaults,
     ErrorKind,
+    LastRecord,
     Record,
     Request,
     Start,
@@ -25,6 +28,9 @@ from restate_node.types.messages.ingestion import (
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 PATH: Final = f"/{pb.DESCRIPTOR.package}.IngestionSvc/Ingest"
+LAST_RECORDS_PATH: Final = f"/{pb.DESCRIPTOR.package}.IngestionSvc/LastRecords"
+PRODUCERS_MAX: Final = 1000
+"""In one request for last records."""
 
 _HEAD: Final = struct.Struct(">?I")
 HEAD_BYTES: Final = _HEAD.size
@@ -64,6 +70,33 @@ class IngestionReader:
         message = bytes(memoryview(buffer)[HEAD_BYTES:end])
         del buffer[:end]
         return _decode(message)
+
+
+def exceeded_limit(error_text: str) -> int | None:
+    """The node's limit in bytes, if this is the error of `IngestionReader` for a large message."""
+    found = re.match(r"a message is larger than ([0-9]+) bytes", error_text)
+    return None if found is None else int(found[1])
+
+
+def decode_producer_ids(body: bytes) -> list[str] | None:
+    """The ids in a request for last records. None if it is malformed, or has too many."""
+    if body[:HEAD_BYTES] != _HEAD.pack(False, max(0, len(body) - HEAD_BYTES)):
+        return None
+    try:
+        ids = pb.LastRecordsRequest.FromString(body[HEAD_BYTES:]).producer_ids
+    except DecodeError:
+        return None
+    return [*ids] if len(ids) <= PRODUCERS_MAX else None
+
+
+def encode_last_records(records: Mapping[str, LastRecord]) -> bytes:
+    """The response with these records, by the ids of their producers."""
+    response = pb.LastRecordsResponse()
+    for producer_id, record in records.items():
+        response.records.add(
+            producer_id=producer_id, offset=record.offset, bookmark=record.bookmark
+        )
+    return frame(response)
 
 
 def frame(message: Message) -> bytes:

@@ -128,6 +128,7 @@ METHODS: tuple[Method, ...] = (
     _row(110, schedules.SubmitScheduleChange, schedules.ScheduleChanged, Swimlane.INGRESS),
     _row(111, schedules.ReadSchedules, schedules.ScheduleRecords, Swimlane.READ),
     _row(115, ingestion.IngestBatch, ingestion.Ingested, Swimlane.INGRESS),
+    _row(116, ingestion.ReadLastRecords, ingestion.LastRecords, Swimlane.INGRESS),
 )
 
 _BY_NUMBER = {method.number: method for method in METHODS}

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import select
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from importlib.resources import files
 from pathlib import Path
 
 import grpc
+import msgspec
 import pytest
 import restate
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -22,6 +25,10 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import StreamReset, TrailersReceived
 
+from restate_node.ingest.brokers import Brokers
+from restate_node.ingest.cluster import STREAMS_MAX
+from restate_node.ingest.series import Bookmark
+from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
 from tests.process.node_processes import (
@@ -44,6 +51,7 @@ WITHIN_S = 90.0
 QUICK_GROUP = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=300")
 NO_COMMITS = ("-X", "auto.commit.interval.ms=3600000")
 QUICK_COMMITS = ("-X", "auto.commit.interval.ms=100")
+NO_PROXY = [("grpc.enable_http_proxy", 0)]
 lists = restate.VirtualObject("List")
 
 
@@ -83,7 +91,8 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    node = NodeProcess(tmp_path_factory.mktemp("node"), "n1", ["default-num-partitions = 4"])
+    lines = ["default-num-partitions = 4", 'ingress.request-size-limit = "512KiB"']
+    node = NodeProcess(tmp_path_factory.mktemp("node"), "n1", lines)
     try:
         node.start().wait_ready()
         deployment = json.dumps({"uri": serve_here(lists)}).encode()
@@ -100,8 +109,50 @@ class Topic:
     def __init__(self, broker: str, node: NodeProcess, directory: Path, stack: ExitStack) -> None:
         self.name, self.node, self.log = directory.name, node, directory / "ingest.log"
         self.ingress, self._broker, self._stack = node.ingress, broker, stack
-        admin = AdminClient({"bootstrap.servers": broker})
-        admin.create_topics([NewTopic(self.name, PARTITIONS, 1)])[self.name].result(WITHIN_S)
+        self._admin = AdminClient({"bootstrap.servers": broker})
+        self.create()
+
+    def create(self, partitions: int = PARTITIONS) -> None:
+        self._admin.create_topics([NewTopic(self.name, partitions, 1)])[self.name].result(WITHIN_S)
+
+    def delete(self) -> None:
+        self._admin.delete_topics([self.name])[self.name].result(WITHIN_S)
+
+    def producer(self, **properties: str) -> Producer:
+        return Producer({"bootstrap.servers": self._broker, **properties})
+
+    def deliver_directly(self, numbers: Iterable[int], bookmark: bytes = b"") -> None:
+        """Send even numbers to the node as an earlier run would have, from partition 0."""
+        cluster_id = self._admin.list_topics(timeout=WITHIN_S).cluster_id
+        start = pb.IngestionStart(
+            producer_id=f"kafka/{cluster_id}/{self.name}/{self.name}/0",
+            deduplication_mode=pb.OFFSET_BASED,
+            defaults={"service": "List", "handler": "append"},
+        )
+        requests = [pb.IngestionRequest(start=start)]
+        for number in numbers:
+            call = {"key": f"{self.name}-{number % KEYS}", "payload": b"%d" % number}
+            record = {"offset": number % 1000 // PARTITIONS, "bookmark": bookmark, **call}
+            requests.append(pb.IngestionRequest(invocation=record))
+        with grpc.insecure_channel(f"{HOST}:{self.node.ingress_port}", NO_PROXY) as channel:
+            stream = channel.stream_stream(PATH, pb.IngestionRequest.SerializeToString)
+            *_, last = stream(iter(requests), timeout=WITHIN_S)
+        assert not pb.IngestionResponse.FromString(last).HasField("error")
+
+    def commit(self, offset: int) -> None:
+        """Set the group's offset in partition 0."""
+        with closing(Consumer({"bootstrap.servers": self._broker, "group.id": self.name})) as group:
+            group.commit(offsets=[TopicPartition(self.name, 0, offset)], asynchronous=False)
+
+    def id(self) -> int:
+        brokers = Brokers({"bootstrap.servers": self._broker})
+        return asyncio.run(brokers.topics([self.name]))[self.name].id
+
+    def advice(self) -> list[str]:
+        """Run the program until it stops; the options that its last line names."""
+        outcome = run(self.command())
+        assert outcome.code == 1, outcome
+        return outcome.err.splitlines()[-1].split("start once with ")[1].split()
 
     def produce(self, numbers: Iterable[int], padding: int = 0, has_keys: bool = True) -> None:
         producer = Producer({"bootstrap.servers": self._broker, "max.in.flight": 1})
@@ -195,7 +246,10 @@ def test_rebalances(topic: Topic) -> None:
     first.send_signal(signal.SIGSTOP)
     topic.produce(range(400, 420))
     topic.check_once_and_in_order(420)
+    assigned = topic.log.read_text().count("assigned")
     first.send_signal(signal.SIGCONT)
+    # This broker never ends a rebalance during which the group's leader leaves.
+    topic.wait(lambda: topic.log.read_text().count("assigned") >= assigned + 2, "both are members")
     second.terminate()
     assert second.wait(WITHIN_S) == 0
     topic.produce(range(420, 500))
@@ -218,6 +272,100 @@ def test_the_node_restarts(topic: Topic, stop: Callable[[NodeProcess], object]) 
     topic.wait(lambda: topic.committed() == 600, "all offsets are committed")
 
 
+@pytest.mark.parametrize("is_running", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_topic_is_created_again(topic: Topic, is_running: bool) -> None:
+    """Goal: the records of both topics run once. How: the new topic grows past the old offsets.
+    Then the program is killed before it commits, and the next one finds the second series.
+    """
+    topic.produce(range(10))
+    program = topic.ingest(*NO_COMMITS)
+    topic.check_once_and_in_order(10)
+    if not is_running:
+        program.terminate()
+        assert program.wait(WITHIN_S) == 0
+    topic.delete()
+    topic.create()
+    topic.produce(range(10, 40))
+    program = program if is_running else topic.ingest(*NO_COMMITS)
+    topic.check_once_and_in_order(40)
+    if not is_running:
+        program.kill()
+        topic.produce(range(40, 50))
+        topic.ingest()
+        topic.check_once_and_in_order(50)
+
+
+@pytest.mark.slow
+def test_a_log_is_cut(topic: Topic) -> None:
+    """Goal: the program stops, and its advice delivers each record once. How: Kafka has kept five
+    records and replaced the next. The node has a replaced one, and of the five only those that
+    share its partition, as after a crash in mid-round.
+    """
+    topic.produce(range(10))
+    bookmark = Bookmark(topic.id(), 0, time.time_ns() // 1_000_000, 0)
+    places = {n: partition_key_of_key(f"{topic.name}-{n}") >> 62 for n in range(0, 10, 2)}
+    arrived = [number for number, place in places.items() if place == places[0]]
+    assert len(arrived) < len(places)
+    topic.deliver_directly([*arrived, 1020], msgspec.msgpack.encode(bookmark))
+    topic.produce(range(10, 40))
+    advice = topic.advice()
+    assert advice == ["--new-from", f"{topic.name}/0=5"]
+    topic.ingest(*advice)
+    topic.wait(lambda: 39 in topic.numbers(9) and 38 in topic.numbers(8), "all have run")
+    ran = sorted(number for key in range(KEYS) for number in topic.numbers(key))
+    assert ran == [*range(40), 1020]
+
+
+@pytest.mark.slow
+def test_a_group_of_the_former_release(topic: Topic) -> None:
+    """Goal: it continues without repeats, but not on a guess. How: the node has records without
+    bookmarks. First the group has no offset, then one below the last record.
+    """
+    topic.produce(range(30))
+    topic.deliver_directly(range(0, 20, 2))
+    assert topic.advice() == ["--new-from", f"{topic.name}/0=0"]
+    topic.commit(3)
+    topic.ingest()
+    topic.check_once_and_in_order(30)
+
+
+@pytest.mark.slow
+def test_offsets_without_calls_leave_no_lag(topic: Topic) -> None:
+    """Goal: the group reaches the end. How: the last offsets are a record without a key, one that
+    is too large for the node, and the marker of a transaction.
+    """
+    topic.produce(range(10))
+    topic.produce([1000], padding=600_000)
+    outcome = run(topic.command())
+    assert outcome.code == 1 and "partition 0, offset 5: a message is larger" in outcome.err
+    topic.produce([1000], has_keys=False)
+    writer = topic.producer(**{"transactional.id": topic.name})
+    writer.init_transactions(WITHIN_S)
+    writer.begin_transaction()
+    writer.produce(topic.name, "1000", partition=1)
+    writer.commit_transaction(WITHIN_S)
+    topic.ingest("--skip-bad-records", *QUICK_COMMITS)
+    topic.wait(lambda: topic.committed() == 14, "the group has no lag")
+    topic.check_once_and_in_order(10)
+
+
+@pytest.mark.slow
+def test_more_partitions_than_streams(topic: Topic) -> None:
+    """Goal: all partitions get a turn, also after they were idle. How: two rounds of records."""
+    count = STREAMS_MAX * 2
+    topic.delete()
+    topic.create(count)
+    topic.ingest()
+    writer = topic.producer()
+    for rounds in (1, 2):
+        for partition in range(count):
+            writer.produce(topic.name, str(partition), f"{topic.name}-0", partition)
+        assert writer.flush(WITHIN_S) == 0
+        topic.wait(lambda ran=rounds * count: len(topic.numbers(0)) >= ran, "all have run")
+    assert sorted(topic.numbers(0)) == sorted([*range(count)] * 2)
+    assert "retrying" not in topic.log.read_text()
+
+
 @pytest.mark.slow
 def test_a_record_without_a_key(topic: Topic) -> None:
     """Goal: only an operator decides to lose a record. How: without the flag, then with it."""
@@ -238,6 +386,7 @@ def test_mistakes_end_the_program(topic: Topic) -> None:
         (topic.command("missing=List/k/append"), "no topic 'missing'"),
         (topic.command("-X", "colour=red"), "colour"),
         (topic.command("-X", "enable.auto.offset.store=true"), "remove this property"),
+        (topic.command("-X", "auto.offset.reset=error"), "reset the group's offset"),
     ]:
         outcome = run(command)
         assert outcome.code == 1 and "Traceback" not in outcome.err, outcome
@@ -254,8 +403,7 @@ def test_failed_calls_spare_their_connection(node: NodeProcess) -> None:
         eventually(lambda: len(codes) == 2, WITHIN_S, "the other calls have ended")
 
     codes: list[grpc.StatusCode] = []
-    options = [("grpc.enable_http_proxy", 0)]
-    with grpc.insecure_channel(f"{HOST}:{node.ingress_port}", options) as channel:
+    with grpc.insecure_channel(f"{HOST}:{node.ingress_port}", NO_PROXY) as channel:
         lasting = channel.stream_stream(PATH)(requests(), timeout=WITHIN_S)
         lasting.initial_metadata()
         for path in ("/grpc.health.v1.Health/Check", PATH):

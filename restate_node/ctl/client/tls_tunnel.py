@@ -69,6 +69,7 @@ class TlsTunnel:
         if context.verify_mode is ssl.CERT_REQUIRED and not context.check_hostname:
             names = writer.get_extra_info("peercert").get("subjectAltName", ())
             if not names or not all(name.startswith("spiffe://") for _, name in names):
+                writer.transport.abort()
                 raise ssl.CertificateError
         return reader, writer
 

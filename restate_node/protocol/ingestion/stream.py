@@ -28,6 +28,8 @@ from restate_node.types.execution.scopes import BadScope
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.ingestion import (
     FIRST_WINDOW_BYTES,
+    HEADER_OVERHEAD_BYTES,
+    TEXT_BYTES_MAX,
     Acknowledgement,
     Defaults,
     ErrorKind,
@@ -48,15 +50,15 @@ ROUND_BYTES_MAX: Final = 1024 * 1024
 """A larger call has a round of its own."""
 WINDOW_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Clients count the window in 32 bits."""
-TEXT_BYTES_MAX: Final = 128 * 1024
-"""Names, keys and headers of one call."""
+BOOKMARK_BYTES_MAX: Final = 256
 CALL_OVERHEAD_BYTES: Final = 256
-HEADER_OVERHEAD_BYTES: Final = 16
 
 
 @dataclass(slots=True)
 class _Round:
     calls: list[OffsetCall] = field(default_factory=list[OffsetCall])
+    bookmarks: dict[int, bytes] = field(default_factory=dict[int, bytes])
+    """By offset."""
     window_bytes: int = 0
     """The size of the records as the producer sent them."""
     log_bytes: int = 0
@@ -121,9 +123,9 @@ class IngestionStream:
             partition = table.partition_of(key)
             assert partition is not None, "the table covers all keys"
             by_partition.setdefault(partition.id, []).extend(calls)
-        is_burst = len(self._writing.calls) > BURST_RECORDS
+        is_burst, bookmarks = len(self._writing.calls) > BURST_RECORDS, self._writing.bookmarks
         return [
-            IngestBatch(partition, self._producer, tuple(calls), is_burst)
+            IngestBatch(partition, self._producer, tuple(calls), is_burst, bookmarks[calls[-1][0]])
             for partition, calls in by_partition.items()
         ]
 
@@ -143,8 +145,9 @@ class IngestionStream:
         if start.deduplicates and not start.producer_id:
             raise StreamError(ErrorKind.GO_AWAY, "deduplication by offset needs a producer_id")
         self._factory.set_defaults(start.defaults)
-        named = digest_of(b"producer", start.producer_id.encode()).to_bytes(PRODUCER_ID_BYTES)
-        self._producer = named if start.deduplicates else self._random_id
+        self._producer = (
+            producer_named(start.producer_id) if start.deduplicates else self._random_id
+        )
 
     def _add(self, record: Record, now_ms: int) -> None:
         assert self._producer is not None, "records come after the start"
@@ -155,7 +158,7 @@ class IngestionStream:
             raise StreamError(ErrorKind.GO_AWAY, "the window is used up: wait for a window_update")
         try:
             call = self._factory.call(self._producer, record, now_ms)
-            log_bytes = _log_bytes(call)
+            log_bytes = _log_bytes(call, record.bookmark)
         except StreamError as error:
             error.offset = record.offset
             raise
@@ -163,6 +166,7 @@ class IngestionStream:
             self._waiting.append(_Round())
         last = self._waiting[-1]
         last.calls.append((record.offset, call))
+        last.bookmarks[record.offset] = record.bookmark
         last.window_bytes += record.size_bytes
         last.log_bytes += log_bytes
         self._last_offset = record.offset
@@ -170,8 +174,16 @@ class IngestionStream:
         self.held_bytes += log_bytes
 
 
-def _log_bytes(call: Invocation) -> int:
+def producer_named(producer_id: str) -> bytes:
+    """How the partitions know a producer."""
+    return digest_of(b"producer", producer_id.encode()).to_bytes(PRODUCER_ID_BYTES)
+
+
+def _log_bytes(call: Invocation, bookmark: bytes) -> int:
     """An upper bound for the encoded call. Raises StreamError if its texts are too long."""
+    if len(bookmark) > BOOKMARK_BYTES_MAX:
+        text = f"the bookmark is larger than {BOOKMARK_BYTES_MAX} bytes: use a checksum"
+        raise StreamError(ErrorKind.BAD_REQUEST, text)
     target = call.target
     text_bytes = len(f"{target.service}{target.handler}{target.key}{call.idempotency_key}".encode())
     for header in call.headers:
@@ -179,4 +191,4 @@ def _log_bytes(call: Invocation) -> int:
     if text_bytes > TEXT_BYTES_MAX:
         text = f"keys and headers are larger than {TEXT_BYTES_MAX} bytes: move data to the payload"
         raise StreamError(ErrorKind.BAD_REQUEST, text)
-    return CALL_OVERHEAD_BYTES + text_bytes + len(call.argument)
+    return CALL_OVERHEAD_BYTES + text_bytes + len(call.argument) + len(bookmark)

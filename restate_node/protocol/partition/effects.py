@@ -126,6 +126,12 @@ class MessageSent(msgspec.Struct, frozen=True, gc=False):
     """There is a message in the outbox."""
 
 
+class DuplicatesDropped(msgspec.Struct, frozen=True, gc=False):
+    """The partition already had the offsets of these ingested calls."""
+
+    count: int
+
+
 class BacklogGrew(msgspec.Struct, frozen=True, gc=False):
     """Ingested calls wait in a backlog."""
 
@@ -158,6 +164,7 @@ RareEffect: TypeAlias = (
     | RunAgainNow
     | RulesApplied
     | MessageSent
+    | DuplicatesDropped
     | BacklogGrew
     | BacklogDrained
     | Operated

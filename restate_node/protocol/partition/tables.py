@@ -28,6 +28,7 @@
     sc | …   sn | …                        see `schedule_table`
     q… | …                                 see `flow.tree` and `flow.rule_table`
     bp | …   bc | …                        see `backlog_table`
+    bm | producer                          see `bookmark_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 

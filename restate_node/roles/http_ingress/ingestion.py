@@ -27,6 +27,7 @@ from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.ingestion.calls import SHOWN_CHARACTERS_MAX, CallFactory
 from restate_node.protocol.ingestion.stream import IngestionStream
 from restate_node.roles.http_ingress.grpc_call import GrpcCall
+from restate_node.roles.http_ingress.last_records import serve_last_records
 from restate_node.roles.http_ingress.requests import ClientLeft
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.ports import Clock
@@ -46,7 +47,13 @@ from restate_node.types.messages.ingestion import (
 )
 from restate_node.types.options.ingress import IngestionOptions
 from restate_node.types.wal import PRODUCER_ID_BYTES
-from restate_node.wire.ingestion import PATH, IngestionReader, encode_acknowledgement, encode_error
+from restate_node.wire.ingestion import (
+    LAST_RECORDS_PATH,
+    PATH,
+    IngestionReader,
+    encode_acknowledgement,
+    encode_error,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -88,26 +95,33 @@ class IngestionService:
 
     async def serve(self, path: str, call: GrpcCall) -> None:
         """Serve one call until it ends."""
-        with suppress(ClientLeft), self._context.memory.share() as memory:
+        context = self._context
+        with suppress(ClientLeft), context.memory.share() as memory:
             await call.begin()
             if (refusal := self._refusal(path)) is not None:
                 await call.end(*refusal)
                 return
             self._streams += 1
             try:
-                await _Session(self._context, call, memory).run(self._stopping)
+                if path == PATH:
+                    await _Session(context, call, memory).run(self._stopping)
+                else:
+                    await serve_last_records(call, memory, context.metadata, context.calls)
             finally:
                 self._streams -= 1
 
     def _refusal(self, path: str) -> tuple[StatusCode, str] | None:
         options = self._context.options
-        if path != PATH:
-            return StatusCode.UNIMPLEMENTED, f"the only gRPC method on this port is {PATH}"
+        if path not in (PATH, LAST_RECORDS_PATH):
+            return StatusCode.UNIMPLEMENTED, f"this port serves only {PATH} and LastRecords"
         if options.disable:
             return StatusCode.UNIMPLEMENTED, "ingress.ingestion-api.disable is set on this node"
         if not self._context.cluster_format.has(Feature.INGESTION):
             text = "ingestion is not available until all nodes of the cluster are upgraded"
             return StatusCode.UNAVAILABLE, text
+        if path == LAST_RECORDS_PATH and not self._context.cluster_format.has(Feature.BOOKMARKS):
+            text = "bookmarks are not available until all nodes of the cluster are upgraded"
+            return StatusCode.UNIMPLEMENTED, text
         if self._streams >= options.streams_max:
             text = "too many streams: raise ingress.ingestion-api.max-concurrent-streams"
             return StatusCode.RESOURCE_EXHAUSTED, text

@@ -19,6 +19,9 @@ from restate_node.types.ids import PartitionId
 
 FIRST_WINDOW_BYTES: Final = 32 * 1024
 """The bytes that a producer may send before the first response."""
+TEXT_BYTES_MAX: Final = 128 * 1024
+"""Names, keys and headers of one call. Each header counts `HEADER_OVERHEAD_BYTES` more."""
+HEADER_OVERHEAD_BYTES: Final = 16
 
 
 # ---------------------------------------------------------------- producer and ingress
@@ -61,6 +64,7 @@ class Record(msgspec.Struct, frozen=True):
     invoke_time_ts_ms: int | None = None
     traceparent: str | None = None
     tracestate: str | None = None
+    bookmark: bytes = b""
 
 
 Request: TypeAlias = Start | Defaults | Record
@@ -110,9 +114,32 @@ class IngestBatch(msgspec.Struct, frozen=True, array_like=True):
     calls: tuple[OffsetCall, ...]
     is_burst: bool
     """The producer sends faster than invocations can start."""
+    bookmark: bytes = b""
+    """That of the last call."""
 
 
 class Ingested(msgspec.Struct, frozen=True, array_like=True):
     """The batch is in the log, unless the producer's backlog is full."""
 
     is_backlog_full: bool = False
+
+
+class LastRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The record of a producer with the highest offset."""
+
+    producer: bytes
+    offset: int
+    bookmark: bytes
+
+
+class ReadLastRecords(msgspec.Struct, frozen=True, array_like=True):
+    """The answer includes all batches that were acknowledged before. Since format 3."""
+
+    partition: PartitionId
+    producers: tuple[bytes, ...]
+
+
+class LastRecords(msgspec.Struct, frozen=True, array_like=True):
+    """Of the producers that the partition knows."""
+
+    records: tuple[LastRecord, ...]

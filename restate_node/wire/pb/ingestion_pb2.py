@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17restate/ingestion.proto\x12 dev.restate.ingress.ingestion.v1\"\xf6\x01\n\x10IngestionRequest\x12\x41\n\x05start\x18\x01 \x01(\x0b\x32\x30.dev.restate.ingress.ingestion.v1.IngestionStartH\x00\x12G\n\x08\x64\x65\x66\x61ults\x18\x02 \x01(\x0b\x32\x33.dev.restate.ingress.ingestion.v1.IngestionDefaultsH\x00\x12K\n\ninvocation\x18\x03 \x01(\x0b\x32\x35.dev.restate.ingress.ingestion.v1.IngestionInvocationH\x00\x42\t\n\x07payload\"\xd2\x01\n\x0eIngestionStart\x12\x13\n\x0bproducer_id\x18\x01 \x01(\t\x12\x13\n\x0bintegration\x18\x02 \x01(\t\x12O\n\x12\x64\x65\x64uplication_mode\x18\x03 \x01(\x0e\x32\x33.dev.restate.ingress.ingestion.v1.DeduplicationMode\x12\x45\n\x08\x64\x65\x66\x61ults\x18\x04 \x01(\x0b\x32\x33.dev.restate.ingress.ingestion.v1.IngestionDefaults\"\xea\x02\n\x11IngestionDefaults\x12\x12\n\x05scope\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x16\n\tlimit_key\x18\x03 \x01(\tH\x01\x88\x01\x01\x12\x14\n\x07service\x18\x04 \x01(\tH\x02\x88\x01\x01\x12\x14\n\x07handler\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x10\n\x03key\x18\x06 \x01(\tH\x04\x88\x01\x01\x12\x1c\n\x0fidempotency_key\x18\x07 \x01(\tH\x05\x88\x01\x01\x12Q\n\x07headers\x18\x08 \x03(\x0b\x32@.dev.restate.ingress.ingestion.v1.IngestionDefaults.HeadersEntry\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x08\n\x06_scopeB\x0c\n\n_limit_keyB\n\n\x08_serviceB\n\n\x08_handlerB\x06\n\x04_keyB\x12\n\x10_idempotency_key\"\xda\x04\n\x13IngestionInvocation\x12\x0e\n\x06offset\x18\x01 \x01(\x04\x12\x12\n\x05scope\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x16\n\tlimit_key\x18\x03 \x01(\tH\x01\x88\x01\x01\x12\x14\n\x07service\x18\x04 \x01(\tH\x02\x88\x01\x01\x12\x14\n\x07handler\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x10\n\x03key\x18\x06 \x01(\tH\x04\x88\x01\x01\x12\x1c\n\x0fidempotency_key\x18\x07 \x01(\tH\x05\x88\x01\x01\x12h\n\x12\x61\x64\x64itional_headers\x18\x08 \x03(\x0b\x32L.dev.restate.ingress.ingestion.v1.IngestionInvocation.AdditionalHeadersEntry\x12\x15\n\x08\x64\x65lay_ms\x18\t \x01(\x04H\x06\x88\x01\x01\x12\x1e\n\x11invoke_time_ts_ms\x18\n \x01(\x04H\x07\x88\x01\x01\x12\x18\n\x0btraceparent\x18\x0b \x01(\tH\x08\x88\x01\x01\x12\x17\n\ntracestate\x18\x0c \x01(\tH\t\x88\x01\x01\x12\x0f\n\x07payload\x18\r \x01(\x0c\x1a\x38\n\x16\x41\x64\x64itionalHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x08\n\x06_scopeB\x0c\n\n_limit_keyB\n\n\x08_serviceB\n\n\x08_handlerB\x06\n\x04_keyB\x12\n\x10_idempotency_keyB\x0b\n\t_delay_msB\x14\n\x12_invoke_time_ts_msB\x0e\n\x0c_traceparentB\r\n\x0b_tracestate\"\xd2\x01\n\x11IngestionResponse\x12\x1b\n\x0elast_committed\x18\x01 \x01(\x04H\x01\x88\x01\x01\x12G\n\rwindow_update\x18\x02 \x01(\x0b\x32..dev.restate.ingress.ingestion.v1.WindowUpdateH\x00\x12\x38\n\x05\x65rror\x18\x03 \x01(\x0b\x32\'.dev.restate.ingress.ingestion.v1.ErrorH\x00\x42\n\n\x08responseB\x11\n\x0f_last_committed\"\'\n\x0cWindowUpdate\x12\x17\n\x0fincrement_bytes\x18\x01 \x01(\r\"\x89\x01\n\x05\x45rror\x12\x1e\n\x11invocation_offset\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x39\n\x04kind\x18\x02 \x01(\x0e\x32+.dev.restate.ingress.ingestion.v1.ErrorKind\x12\x0f\n\x07message\x18\x03 \x01(\tB\x14\n\x12_invocation_offset*3\n\x11\x44\x65\x64uplicationMode\x12\x0c\n\x08\x44ISABLED\x10\x00\x12\x10\n\x0cOFFSET_BASED\x10\x01*\x8f\x01\n\tErrorKind\x12\x16\n\x12\x45RROR_KIND_UNKNOWN\x10\x00\x12\x1c\n\x18\x45RROR_KIND_SHUTTING_DOWN\x10\x01\x12\x16\n\x12\x45RROR_KIND_GO_AWAY\x10\x02\x12\x18\n\x14\x45RROR_KIND_NOT_FOUND\x10\x03\x12\x1a\n\x16\x45RROR_KIND_BAD_REQUEST\x10\x04\x32\x85\x01\n\x0cIngestionSvc\x12u\n\x06Ingest\x12\x32.dev.restate.ingress.ingestion.v1.IngestionRequest\x1a\x33.dev.restate.ingress.ingestion.v1.IngestionResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17restate/ingestion.proto\x12 dev.restate.ingress.ingestion.v1\"\xf6\x01\n\x10IngestionRequest\x12\x41\n\x05start\x18\x01 \x01(\x0b\x32\x30.dev.restate.ingress.ingestion.v1.IngestionStartH\x00\x12G\n\x08\x64\x65\x66\x61ults\x18\x02 \x01(\x0b\x32\x33.dev.restate.ingress.ingestion.v1.IngestionDefaultsH\x00\x12K\n\ninvocation\x18\x03 \x01(\x0b\x32\x35.dev.restate.ingress.ingestion.v1.IngestionInvocationH\x00\x42\t\n\x07payload\"\xd2\x01\n\x0eIngestionStart\x12\x13\n\x0bproducer_id\x18\x01 \x01(\t\x12\x13\n\x0bintegration\x18\x02 \x01(\t\x12O\n\x12\x64\x65\x64uplication_mode\x18\x03 \x01(\x0e\x32\x33.dev.restate.ingress.ingestion.v1.DeduplicationMode\x12\x45\n\x08\x64\x65\x66\x61ults\x18\x04 \x01(\x0b\x32\x33.dev.restate.ingress.ingestion.v1.IngestionDefaults\"\xea\x02\n\x11IngestionDefaults\x12\x12\n\x05scope\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x16\n\tlimit_key\x18\x03 \x01(\tH\x01\x88\x01\x01\x12\x14\n\x07service\x18\x04 \x01(\tH\x02\x88\x01\x01\x12\x14\n\x07handler\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x10\n\x03key\x18\x06 \x01(\tH\x04\x88\x01\x01\x12\x1c\n\x0fidempotency_key\x18\x07 \x01(\tH\x05\x88\x01\x01\x12Q\n\x07headers\x18\x08 \x03(\x0b\x32@.dev.restate.ingress.ingestion.v1.IngestionDefaults.HeadersEntry\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x08\n\x06_scopeB\x0c\n\n_limit_keyB\n\n\x08_serviceB\n\n\x08_handlerB\x06\n\x04_keyB\x12\n\x10_idempotency_key\"\xed\x04\n\x13IngestionInvocation\x12\x0e\n\x06offset\x18\x01 \x01(\x04\x12\x12\n\x05scope\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x16\n\tlimit_key\x18\x03 \x01(\tH\x01\x88\x01\x01\x12\x14\n\x07service\x18\x04 \x01(\tH\x02\x88\x01\x01\x12\x14\n\x07handler\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x10\n\x03key\x18\x06 \x01(\tH\x04\x88\x01\x01\x12\x1c\n\x0fidempotency_key\x18\x07 \x01(\tH\x05\x88\x01\x01\x12h\n\x12\x61\x64\x64itional_headers\x18\x08 \x03(\x0b\x32L.dev.restate.ingress.ingestion.v1.IngestionInvocation.AdditionalHeadersEntry\x12\x15\n\x08\x64\x65lay_ms\x18\t \x01(\x04H\x06\x88\x01\x01\x12\x1e\n\x11invoke_time_ts_ms\x18\n \x01(\x04H\x07\x88\x01\x01\x12\x18\n\x0btraceparent\x18\x0b \x01(\tH\x08\x88\x01\x01\x12\x17\n\ntracestate\x18\x0c \x01(\tH\t\x88\x01\x01\x12\x0f\n\x07payload\x18\r \x01(\x0c\x12\x11\n\x08\x62ookmark\x18\xe8\x07 \x01(\x0c\x1a\x38\n\x16\x41\x64\x64itionalHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x08\n\x06_scopeB\x0c\n\n_limit_keyB\n\n\x08_serviceB\n\n\x08_handlerB\x06\n\x04_keyB\x12\n\x10_idempotency_keyB\x0b\n\t_delay_msB\x14\n\x12_invoke_time_ts_msB\x0e\n\x0c_traceparentB\r\n\x0b_tracestate\"\xd2\x01\n\x11IngestionResponse\x12\x1b\n\x0elast_committed\x18\x01 \x01(\x04H\x01\x88\x01\x01\x12G\n\rwindow_update\x18\x02 \x01(\x0b\x32..dev.restate.ingress.ingestion.v1.WindowUpdateH\x00\x12\x38\n\x05\x65rror\x18\x03 \x01(\x0b\x32\'.dev.restate.ingress.ingestion.v1.ErrorH\x00\x42\n\n\x08responseB\x11\n\x0f_last_committed\"\'\n\x0cWindowUpdate\x12\x17\n\x0fincrement_bytes\x18\x01 \x01(\r\"\x89\x01\n\x05\x45rror\x12\x1e\n\x11invocation_offset\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x39\n\x04kind\x18\x02 \x01(\x0e\x32+.dev.restate.ingress.ingestion.v1.ErrorKind\x12\x0f\n\x07message\x18\x03 \x01(\tB\x14\n\x12_invocation_offset\"*\n\x12LastRecordsRequest\x12\x14\n\x0cproducer_ids\x18\x01 \x03(\t\"T\n\x13LastRecordsResponse\x12=\n\x07records\x18\x01 \x03(\x0b\x32,.dev.restate.ingress.ingestion.v1.LastRecord\"C\n\nLastRecord\x12\x13\n\x0bproducer_id\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x10\n\x08\x62ookmark\x18\x03 \x01(\x0c*3\n\x11\x44\x65\x64uplicationMode\x12\x0c\n\x08\x44ISABLED\x10\x00\x12\x10\n\x0cOFFSET_BASED\x10\x01*\x8f\x01\n\tErrorKind\x12\x16\n\x12\x45RROR_KIND_UNKNOWN\x10\x00\x12\x1c\n\x18\x45RROR_KIND_SHUTTING_DOWN\x10\x01\x12\x16\n\x12\x45RROR_KIND_GO_AWAY\x10\x02\x12\x18\n\x14\x45RROR_KIND_NOT_FOUND\x10\x03\x12\x1a\n\x16\x45RROR_KIND_BAD_REQUEST\x10\x04\x32\x81\x02\n\x0cIngestionSvc\x12u\n\x06Ingest\x12\x32.dev.restate.ingress.ingestion.v1.IngestionRequest\x1a\x33.dev.restate.ingress.ingestion.v1.IngestionResponse(\x01\x30\x01\x12z\n\x0bLastRecords\x12\x34.dev.restate.ingress.ingestion.v1.LastRecordsRequest\x1a\x35.dev.restate.ingress.ingestion.v1.LastRecordsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,10 +35,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_INGESTIONDEFAULTS_HEADERSENTRY']._serialized_options = b'8\001'
   _globals['_INGESTIONINVOCATION_ADDITIONALHEADERSENTRY']._loaded_options = None
   _globals['_INGESTIONINVOCATION_ADDITIONALHEADERSENTRY']._serialized_options = b'8\001'
-  _globals['_DEDUPLICATIONMODE']._serialized_start=1887
-  _globals['_DEDUPLICATIONMODE']._serialized_end=1938
-  _globals['_ERRORKIND']._serialized_start=1941
-  _globals['_ERRORKIND']._serialized_end=2084
+  _globals['_DEDUPLICATIONMODE']._serialized_start=2105
+  _globals['_DEDUPLICATIONMODE']._serialized_end=2156
+  _globals['_ERRORKIND']._serialized_start=2159
+  _globals['_ERRORKIND']._serialized_end=2302
   _globals['_INGESTIONREQUEST']._serialized_start=62
   _globals['_INGESTIONREQUEST']._serialized_end=308
   _globals['_INGESTIONSTART']._serialized_start=311
@@ -48,15 +48,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_INGESTIONDEFAULTS_HEADERSENTRY']._serialized_start=764
   _globals['_INGESTIONDEFAULTS_HEADERSENTRY']._serialized_end=810
   _globals['_INGESTIONINVOCATION']._serialized_start=889
-  _globals['_INGESTIONINVOCATION']._serialized_end=1491
-  _globals['_INGESTIONINVOCATION_ADDITIONALHEADERSENTRY']._serialized_start=1293
-  _globals['_INGESTIONINVOCATION_ADDITIONALHEADERSENTRY']._serialized_end=1349
-  _globals['_INGESTIONRESPONSE']._serialized_start=1494
-  _globals['_INGESTIONRESPONSE']._serialized_end=1704
-  _globals['_WINDOWUPDATE']._serialized_start=1706
-  _globals['_WINDOWUPDATE']._serialized_end=1745
-  _globals['_ERROR']._serialized_start=1748
-  _globals['_ERROR']._serialized_end=1885
-  _globals['_INGESTIONSVC']._serialized_start=2087
-  _globals['_INGESTIONSVC']._serialized_end=2220
+  _globals['_INGESTIONINVOCATION']._serialized_end=1510
+  _globals['_INGESTIONINVOCATION_ADDITIONALHEADERSENTRY']._serialized_start=1312
+  _globals['_INGESTIONINVOCATION_ADDITIONALHEADERSENTRY']._serialized_end=1368
+  _globals['_INGESTIONRESPONSE']._serialized_start=1513
+  _globals['_INGESTIONRESPONSE']._serialized_end=1723
+  _globals['_WINDOWUPDATE']._serialized_start=1725
+  _globals['_WINDOWUPDATE']._serialized_end=1764
+  _globals['_ERROR']._serialized_start=1767
+  _globals['_ERROR']._serialized_end=1904
+  _globals['_LASTRECORDSREQUEST']._serialized_start=1906
+  _globals['_LASTRECORDSREQUEST']._serialized_end=1948
+  _globals['_LASTRECORDSRESPONSE']._serialized_start=1950
+  _globals['_LASTRECORDSRESPONSE']._serialized_end=2034
+  _globals['_LASTRECORD']._serialized_start=2036
+  _globals['_LASTRECORD']._serialized_end=2103
+  _globals['_INGESTIONSVC']._serialized_start=2305
+  _globals['_INGESTIONSVC']._serialized_end=2562
 # @@protoc_insertion_point(module_scope)

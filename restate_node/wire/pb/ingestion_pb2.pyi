@@ -2,7 +2,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Mapping as _Mapping
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
@@ -75,7 +75,7 @@ class IngestionDefaults(_message.Message):
     def __init__(self, scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., service: _Optional[str] = ..., handler: _Optional[str] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class IngestionInvocation(_message.Message):
-    __slots__ = ("offset", "scope", "limit_key", "service", "handler", "key", "idempotency_key", "additional_headers", "delay_ms", "invoke_time_ts_ms", "traceparent", "tracestate", "payload")
+    __slots__ = ("offset", "scope", "limit_key", "service", "handler", "key", "idempotency_key", "additional_headers", "delay_ms", "invoke_time_ts_ms", "traceparent", "tracestate", "payload", "bookmark")
     class AdditionalHeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +96,7 @@ class IngestionInvocation(_message.Message):
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     TRACESTATE_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    BOOKMARK_FIELD_NUMBER: _ClassVar[int]
     offset: int
     scope: str
     limit_key: str
@@ -109,7 +110,8 @@ class IngestionInvocation(_message.Message):
     traceparent: str
     tracestate: str
     payload: bytes
-    def __init__(self, offset: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., service: _Optional[str] = ..., handler: _Optional[str] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., additional_headers: _Optional[_Mapping[str, str]] = ..., delay_ms: _Optional[int] = ..., invoke_time_ts_ms: _Optional[int] = ..., traceparent: _Optional[str] = ..., tracestate: _Optional[str] = ..., payload: _Optional[bytes] = ...) -> None: ...
+    bookmark: bytes
+    def __init__(self, offset: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., service: _Optional[str] = ..., handler: _Optional[str] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., additional_headers: _Optional[_Mapping[str, str]] = ..., delay_ms: _Optional[int] = ..., invoke_time_ts_ms: _Optional[int] = ..., traceparent: _Optional[str] = ..., tracestate: _Optional[str] = ..., payload: _Optional[bytes] = ..., bookmark: _Optional[bytes] = ...) -> None: ...
 
 class IngestionResponse(_message.Message):
     __slots__ = ("last_committed", "window_update", "error")
@@ -136,3 +138,25 @@ class Error(_message.Message):
     kind: ErrorKind
     message: str
     def __init__(self, invocation_offset: _Optional[int] = ..., kind: _Optional[_Union[ErrorKind, str]] = ..., message: _Optional[str] = ...) -> None: ...
+
+class LastRecordsRequest(_message.Message):
+    __slots__ = ("producer_ids",)
+    PRODUCER_IDS_FIELD_NUMBER: _ClassVar[int]
+    producer_ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, producer_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LastRecordsResponse(_message.Message):
+    __slots__ = ("records",)
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedCompositeFieldContainer[LastRecord]
+    def __init__(self, records: _Optional[_Iterable[_Union[LastRecord, _Mapping]]] = ...) -> None: ...
+
+class LastRecord(_message.Message):
+    __slots__ = ("producer_id", "offset", "bookmark")
+    PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    BOOKMARK_FIELD_NUMBER: _ClassVar[int]
+    producer_id: str
+    offset: int
+    bookmark: bytes
+    def __init__(self, producer_id: _Optional[str] = ..., offset: _Optional[int] = ..., bookmark: _Optional[bytes] = ...) -> None: ...

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -16,8 +17,8 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader import ingestion as leader
 from restate_node.testing import Cluster
 from restate_node.types.messages.grpc_status import StatusCode
-from restate_node.types.metrics import INGESTION_BACKLOG
-from restate_node.wire.ingestion import PATH, frame
+from restate_node.types.metrics import INGESTION_BACKLOG, INGESTION_DUPLICATES
+from restate_node.wire.ingestion import LAST_RECORDS_PATH, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 KEYS = "abc"
@@ -48,12 +49,15 @@ class Stream:
         self.input: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.responses: list[pb.IngestionResponse] = []
         self.status: int | None = None
-        headers = [(b"content-type", b"application/grpc")]
-        scope = {"type": "http", "http_version": "2", "path": PATH, "headers": headers}
-        serving = self.ingress(scope, self.input.get, self._take)
-        self.task = cluster._machines.processes.spawn(machine.incarnation, serving, "stream")
+        self._spawn = partial(cluster._machines.processes.spawn, machine.incarnation)
+        self.task = self.call(PATH, self.input.get, self._take)
         start = {"producer_id": producer, "deduplication_mode": int(bool(producer))}
         self.write(frame(pb.IngestionRequest(start=start)))
+
+    def call(self, path: str, receive: Any, send: Any) -> asyncio.Task[None]:
+        headers = [(b"content-type", b"application/grpc")]
+        scope = {"type": "http", "http_version": "2", "path": path, "headers": headers}
+        return self._spawn(self.ingress(scope, receive, send), "stream")
 
     async def _take(self, message: Any) -> None:
         if message.get("body"):
@@ -183,6 +187,59 @@ async def test_a_full_backlog_holds_its_producer(
         await asyncio.sleep(3)
         assert (stream.committed, other.committed, await restate.invocations()) == (2, 3, [])
     await check_once_and_in_order(restate, 8)
+
+
+async def last_records(stream: Stream, body: bytes) -> tuple[int, list[tuple[str, int, bytes]]]:
+    """The status and the records of a call to the ingress of the stream."""
+    sent: list[Any] = []
+    received: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+    received.put_nowait({"type": "http.request", "body": body})
+
+    async def send(message: Any) -> None:
+        sent.append(message)
+
+    await stream.call(LAST_RECORDS_PATH, received.get, send)
+    response = pb.LastRecordsResponse.FromString(sent[1].get("body", b"")[5:])
+    records = [(one.producer_id, one.offset, one.bookmark) for one in response.records]
+    return int(dict(sent[-1]["headers"])[b"grpc-status"]), records
+
+
+@pytest.mark.restate(app=APP, nodes=3)
+async def test_the_cluster_knows_the_last_record(restate: Cluster) -> None:
+    """Goal: the bookmark belongs to the highest offset, in any partition. How: ask after new
+    records, after duplicates, after a failover, and after a record without a bookmark.
+    """
+    victim = restate.leader("c")
+    stream = Stream(restate, next(name for name in restate.nodes if name != victim))
+    question = frame(pb.LastRecordsRequest(producer_ids=["p", "unknown"]))
+    stream.write(b"".join(record(offset, bookmark=b"m%d" % offset) for offset in range(7)))
+    await until(lambda: stream.committed == 6)
+    assert await last_records(stream, question) == (StatusCode.OK, [("p", 6, b"m6")])
+    again = Stream(restate)
+    again.send(range(7), bookmark=b"again")
+    assert await again.close() == (StatusCode.OK, 6)
+    restate.kill(victim)
+    assert await last_records(stream, question) == (StatusCode.OK, [("p", 6, b"m6")])
+    stream.send([10])
+    await until(lambda: stream.committed == 10)
+    assert await last_records(stream, question) == (StatusCode.OK, [("p", 10, b"")])
+    too_many = frame(pb.LastRecordsRequest(producer_ids=["p"] * 1001))
+    for body in (b"", question[:-1], question * 2, too_many):
+        assert await last_records(stream, body) == (StatusCode.INVALID_ARGUMENT, [])
+    stream.send([11], bookmark=b"m" * 257)
+    assert await stream.close() == (StatusCode.OK, 10)
+    assert "bookmark is larger" in stream.responses[-1].error.message
+
+
+@pytest.mark.restate(app=APP)
+async def test_duplicates_are_counted(restate: Cluster) -> None:
+    """Goal: operators see dropped records. How: a second stream repeats five of eight."""
+    for count in (5, 8):
+        stream = Stream(restate)
+        stream.send(range(count))
+        await stream.close()
+    await check_once_and_in_order(restate, 8)
+    assert stream.node.ports.meters.counts[INGESTION_DUPLICATES] == 5
 
 
 @pytest.mark.restate(app=APP)

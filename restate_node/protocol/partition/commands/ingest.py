@@ -14,10 +14,11 @@ from typing import Final
 from restate_node.protocol.dedup import is_new
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.backlog_table import pop, push, read_backlog
-from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew
+from restate_node.protocol.partition.bookmark_table import write_bookmark
+from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew, DuplicatesDropped
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id
-from restate_node.types.wal import DrainBacklog, Ingest, Invoke
+from restate_node.types.wal import DrainBacklog, Ingest, IngestWithBookmark, Invoke
 
 CHUNK_CALLS_MAX: Final = 64
 DRAIN_BYTES: Final = 256 * 1024
@@ -29,10 +30,14 @@ def ingest(machine: Machine, command: Ingest) -> None:
     partition, producer = machine.partition.id, command.producer
     highest = tables.read_highest(machine.rows, partition, producer)
     calls = [call for offset, call in command.calls if is_new(highest, (0, offset))]
+    if dropped := len(command.calls) - len(calls):
+        machine.effects.append(DuplicatesDropped(dropped))
     if not calls:
         return
     last_offset, _ = command.calls[-1]
     machine.put(tables.write_highest(partition, producer, (0, last_offset)))
+    if isinstance(command, IngestWithBookmark):
+        machine.put(write_bookmark(producer, last_offset, command.bookmark))
     if not command.defer and not read_backlog(machine.rows, producer).calls:
         _start(machine, calls)
         return
@@ -62,4 +67,8 @@ def _start(machine: Machine, calls: Iterable[Invocation]) -> None:
         machine.send(partition_key_of_id(call.id), Invoke(call))
 
 
-COMMANDS: Final[Commands] = {Ingest: ingest, DrainBacklog: drain_backlog}
+COMMANDS: Final[Commands] = {
+    Ingest: ingest,
+    IngestWithBookmark: ingest,
+    DrainBacklog: drain_backlog,
+}

@@ -22,6 +22,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types import wal
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Invocation
 from restate_node.types.messages.ingestion import IngestBatch
 from restate_node.types.partitions import Partition
@@ -56,6 +57,7 @@ class Backlogs:
         self._pace = context.drain_pace
         self._stalled: dict[bytes, set[str]] = {}
         """For producers without room, the services of their next calls."""
+        self._cluster_format = context.cluster_format
         self.grew = asyncio.Event()
         self.drained = asyncio.Event()
 
@@ -65,10 +67,10 @@ class Backlogs:
             return None
         if batch.is_burst:
             self._pace.note_burst()
-        services = _services(call for _, call in batch.calls)
-        return wal.Ingest(
-            batch.producer, batch.calls, batch.is_burst or not self._has_room(services)
-        )
+        defer = batch.is_burst or not self._has_room(_services(call for _, call in batch.calls))
+        if batch.bookmark and self._cluster_format.has(Feature.BOOKMARKS):
+            return wal.IngestWithBookmark(batch.producer, batch.calls, defer, batch.bookmark)
+        return wal.Ingest(batch.producer, batch.calls, defer)
 
     async def run(self) -> None:
         """Drain the backlogs, until cancelled. One whose services are busy holds up no other."""

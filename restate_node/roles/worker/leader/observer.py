@@ -30,6 +30,7 @@ class InvocationObserver:
         self._suspended = metrics.ATTEMPTS, "suspended", partition
         # Prometheus sees no increase in the first value of a series, so these begin with 0.
         self._counts[metrics.OUTBOX_MESSAGES, partition] += 0
+        self._counts[metrics.INGESTION_DUPLICATES] += 0
         for transient in ("true", "false"):
             self._counts[metrics.ATTEMPTS, "failed", partition, transient] += 0
 
@@ -51,6 +52,10 @@ class InvocationObserver:
     def message_sent(self) -> None:
         """The outbox has a new message."""
         self._counts[metrics.OUTBOX_MESSAGES, self._partition] += 1
+
+    def duplicates_dropped(self, count: int) -> None:
+        """A producer has sent known offsets."""
+        self._counts[metrics.INGESTION_DUPLICATES] += count
 
     def ended(self, effect: Ended) -> None:
         """An invocation has its outcome."""

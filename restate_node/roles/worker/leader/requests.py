@@ -20,6 +20,7 @@ import msgspec
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log.record_limit import RecordTooLarge
+from restate_node.protocol.partition.bookmark_table import read_last_record
 from restate_node.protocol.partition.effects import (
     Accepted,
     ArgumentMissing,
@@ -62,7 +63,12 @@ from restate_node.types.execution.schedules import (
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.ingestion import IngestBatch, Ingested
+from restate_node.types.messages.ingestion import (
+    IngestBatch,
+    Ingested,
+    LastRecords,
+    ReadLastRecords,
+)
 from restate_node.types.messages.invocations import (
     Attached,
     AttachInvocation,
@@ -106,7 +112,7 @@ class LeaderRequests:
         self._schedules = schedules
         self._loop = asyncio.get_running_loop()
         self._submissions = Submissions()
-        self.unknown = UnknownInvocations(store, self._attach)
+        self.unknown = UnknownInvocations(store)
         self._patches_waiting = 0
 
     async def sweep(self) -> None:
@@ -185,23 +191,33 @@ class LeaderRequests:
 
         self._take(key, command, committed)
 
+    def read_last_records(self, request: ReadLastRecords, reply: Reply) -> None:
+        """Reply when the tables have all acknowledged batches. Raises RpcFailure."""
+
+        def answer() -> None:
+            number = self._partition.id
+            found = (read_last_record(self._store, number, each) for each in request.producers)
+            reply(LastRecords(tuple(filter(None, found))))
+
+        self._ask_the_log(self._partition.key_range.start, answer, reply)
+
     def attach(self, request: AttachInvocation, reply: Reply) -> None:
         """Answers by `reply`; raises RpcFailure. If the tables lack the invocation, a newer leader
         may have accepted it: `UnknownInvocations` finds out.
         """
         if self._find(request) is None:
-            self._ask_the_log(request, reply)
+            key = partition_key_of_id(request.invocation)
+            self._ask_the_log(key, lambda: self._attach(request, reply), reply)
         else:
             self._check_questions()
             self._attach(request, reply)
 
-    def _ask_the_log(self, request: AttachInvocation, reply: Reply) -> None:
-        key = partition_key_of_id(request.invocation)
+    def _ask_the_log(self, key: int, answer: Callable[[], None], reply: Reply) -> None:
         self._admit(key)
         if self.unknown.is_full:
             text = "too many callers ask for unknown invocations; retry"
             raise RpcFailure(RpcCode.OVERLOADED, text)
-        self._take(key, wal.NOTHING, self.unknown.ask(request, reply))
+        self._take(key, wal.NOTHING, self.unknown.ask(answer, reply))
 
     def _find(self, request: AttachInvocation) -> InvocationRecord | None:
         if request.random_seed is None:
@@ -365,6 +381,7 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     SubmitPiece: LeaderRequests.keep_piece,
     ReadPiece: LeaderRequests.read_piece,
     IngestBatch: LeaderRequests.ingest,
+    ReadLastRecords: LeaderRequests.read_last_records,
     AttachInvocation: LeaderRequests.attach,
     NotifyInvocation: LeaderRequests.notify,
     NotifyInPieces: LeaderRequests.notify_in_pieces,

@@ -7,6 +7,9 @@ leader may have accepted the invocation. So the leader first writes a record tha
 and looks again when it has applied this record. It then has applied all earlier records, too. If
 the announcement of a new leader is among them, the term ends, and the caller gets an error and asks
 the new leader. An invocation that is in the tables needs no such check: the log has it for certain.
+
+Questions about the last records of producers take the same way: a batch is acknowledged before it
+is applied.
 """
 
 from __future__ import annotations
@@ -20,20 +23,19 @@ from restate_node.fabric.router import Reply
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.invocations import AttachInvocation
 
 QUESTIONS_MAX: Final = 10_000
 
-Question = tuple[AttachInvocation, Reply]
-Answer = Callable[[AttachInvocation, Reply], None]
+Answer = Callable[[], None]
+"""Looks in the tables, and replies."""
+Question = tuple[Answer, Reply]
 
 
 class UnknownInvocations:
-    """The open requests of one term. `answer` repeats the lookup and replies."""
+    """The open requests of one term."""
 
-    def __init__(self, store: PartitionStore, answer: Answer) -> None:
+    def __init__(self, store: PartitionStore) -> None:
         self._store = store
-        self._answer = answer
         self._open: dict[int, Question] = {}
         self._in_log: deque[tuple[Lsn, int]] = deque()
         self._asked = 0
@@ -42,11 +44,11 @@ class UnknownInvocations:
     def is_full(self) -> bool:
         return len(self._open) >= QUESTIONS_MAX
 
-    def ask(self, request: AttachInvocation, reply: Reply) -> Callable[[Lsn | AppendFailed], None]:
+    def ask(self, answer: Answer, reply: Reply) -> Callable[[Lsn | AppendFailed], None]:
         """Keep the question. Returns a callback for the outcome of the record."""
         self._asked += 1
         number = self._asked
-        self._open[number] = (request, reply)
+        self._open[number] = (answer, reply)
 
         def committed(result: Lsn | AppendFailed) -> None:
             if not isinstance(result, AppendFailed):
@@ -62,7 +64,7 @@ class UnknownInvocations:
         while self._in_log and self._in_log[0][0] <= self._store.applied:
             _, number = self._in_log.popleft()
             if (question := self._open.pop(number, None)) is not None:
-                self._answer(*question)
+                question[0]()
 
     def close(self, reason: str) -> None:
         """The term is over: callers get an error, and ask the next leader."""

@@ -20,6 +20,7 @@ from restate_node.protocol.partition.effects import (
     ArgumentMissing,
     BacklogDrained,
     BacklogGrew,
+    DuplicatesDropped,
     DurabilityAdvanced,
     Effect,
     Ended,
@@ -157,6 +158,8 @@ class LeaderWork:
                 self.invoker.go_on(invocation, run)
             case RulesApplied(version):
                 self.rules.applied.set(version)
+            case DuplicatesDropped(count):
+                self._observer.duplicates_dropped(count)
             case BacklogGrew():
                 self._backlogs.grew.set()
             case BacklogDrained():

@@ -1,0 +1,101 @@
+"""The connections of `restate-ingest` to the ingress ports of a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from itertools import cycle
+from typing import Final
+from urllib.parse import urlsplit
+
+import grpc
+import structlog
+
+from restate_node.wire.ingestion import LAST_RECORDS_PATH, PRODUCERS_MAX
+from restate_node.wire.pb import ingestion_pb2 as pb
+
+logger = structlog.get_logger(__name__)
+
+PAUSE_S_MIN: Final = 0.1
+PAUSE_S_MAX: Final = 5.0
+ANSWER_TIMEOUT_S: Final = 60.0
+STREAMS_MAX: Final = 100
+"""Streams at a time. Nodes and proxies limit them, and HTTP/2 recommends to allow this many."""
+PERMANENT: Final = (
+    grpc.StatusCode.UNIMPLEMENTED,
+    grpc.StatusCode.UNAUTHENTICATED,
+    grpc.StatusCode.PERMISSION_DENIED,
+)
+_CHANNEL_OPTIONS: Final = (
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.keepalive_time_ms", 20_000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.max_reconnect_backoff_ms", 2_000),
+)
+"""Pings find a node that has vanished without closing its connections."""
+
+
+class CannotIngest(Exception):
+    """A retry would fail, too. The text is one line for the operator."""
+
+
+def open_channel(url: str, authorities: bytes | None = None) -> grpc.aio.Channel:
+    """A channel to an ingress. Without `authorities`, TLS trusts the usual public ones."""
+    address = urlsplit(url)
+    if address.scheme == "https":
+        credentials = grpc.ssl_channel_credentials(authorities)
+        return grpc.aio.secure_channel(address.netloc, credentials, _CHANNEL_OPTIONS)
+    target = address.netloc if address.port else f"{address.netloc}:80"
+    return grpc.aio.insecure_channel(target, _CHANNEL_OPTIONS)
+
+
+class Cluster:
+    """The nodes to which this program may send."""
+
+    def __init__(self, channels: Sequence[grpc.aio.Channel]) -> None:
+        self._channels = channels
+        self.streams = asyncio.Semaphore(STREAMS_MAX)
+        self.keeps_bookmarks = True
+        """As of the last answer. Release 0.2.0 and Restate's server keep none."""
+
+    def channels(self, first: int = 0) -> Iterator[grpc.aio.Channel]:
+        """All channels in turn, without end."""
+        first %= len(self._channels)
+        return cycle([*self._channels[first:], *self._channels[:first]])
+
+    async def last_records(self, producer_ids: Sequence[str]) -> list[pb.LastRecord]:
+        """The last record of each producer that the cluster knows. Retries until a node answers.
+        Raises CannotIngest.
+        """
+        records: list[pb.LastRecord] = []
+        for first in range(0, len(producer_ids), PRODUCERS_MAX):
+            some = producer_ids[first : first + PRODUCERS_MAX]
+            records += await self._ask(pb.LastRecordsRequest(producer_ids=some))
+        return records
+
+    async def _ask(self, request: pb.LastRecordsRequest) -> Sequence[pb.LastRecord]:
+        encode, decode = pb.LastRecordsRequest.SerializeToString, pb.LastRecordsResponse.FromString
+        channels, pause_s = self.channels(), PAUSE_S_MIN
+        while True:
+            call = next(channels).unary_unary(LAST_RECORDS_PATH, encode, decode)
+            try:
+                response = await call(request, timeout=ANSWER_TIMEOUT_S)
+            except grpc.aio.AioRpcError as error:
+                reason = reason_of(error)
+                if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                    logger.warning("the cluster keeps no bookmarks", reason=reason)
+                    self.keeps_bookmarks = False
+                    return ()
+                if error.code() in PERMANENT:
+                    raise CannotIngest(reason) from None
+                logger.warning("no node reports the last records, retrying", reason=reason)
+                await asyncio.sleep(pause_s)
+                pause_s = min(pause_s * 2, PAUSE_S_MAX)
+            else:
+                self.keeps_bookmarks = True
+                return response.records
+
+
+def reason_of(error: grpc.aio.AioRpcError) -> str:
+    """Why a call has failed, in one line."""
+    return f"{error.code().name}: {error.details()}"

@@ -1,0 +1,55 @@
+"""Properties files, as Java, librdkafka's users and Windows write them."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.ingest.properties import parse_properties
+
+LOGIN = "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+def test_encodings_and_line_ends(encoding: str, line_end: str) -> None:
+    """Goal: the editor makes no difference. How: one text in each form."""
+    text = line_end.join(["a=grün", "# comment \\", "", "  ! comment", "b=1,\\", "   2", ""])
+    assert parse_properties(text.encode(encoding)) == [("a", "grün"), ("b", "1,2")]
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("a.b = x=y ", "x=y"),
+        ("a.b: host:9092", "host:9092"),
+        ("a.b\tx y", "x y"),
+        ("a.b=", ""),
+        ("a.b=x#y", "x#y"),
+        (r"a.b=host\:9092", "host:9092"),
+        (r"a.b=\ p\=\#\!\\\ ", r" p=#!\ "),
+        (r"a.b=gr\u00FCn\uD83D\uDE00", "grün😀"),
+        (r"a.b=C\:\\temp\\new.pem", r"C:\temp\new.pem"),
+        (r"a.b=C:\temp\new.pem", r"C:\temp\new.pem"),
+        (r"a.b=\\server\share", r"\\server\share"),
+        ("a.b=C:\\certs\\\n# comment", "C:\\certs\\"),
+        (r"a.b=-----BEGIN X-----\nAA\=\n", "-----BEGIN X-----\nAA=\n"),
+    ],
+)
+def test_values(line: str, value: str) -> None:
+    """Goal: Java's escapes work, and other backslashes stay. How: a table."""
+    assert parse_properties(line.encode()) == [("a.b", value)]
+
+
+def test_the_file_of_a_java_client() -> None:
+    """Goal: its login works, and its classes do not matter. How: a login over three lines."""
+    text = f"""key.deserializer=Text\n{LOGIN} \\\n  username="ann" \\\n  password='p "=;';"""
+    expected = [("sasl.username", "ann"), ("sasl.password", 'p "=;')]
+    assert parse_properties(text.encode()) == expected
+
+
+@pytest.mark.parametrize("line", ["secret", "[secret]", "=secret", f'{LOGIN} token="secret";'])
+def test_an_error_names_the_line(line: str) -> None:
+    """Goal: the operator finds the place, and the log shows no password. How: a bad second line."""
+    with pytest.raises(ValueError, match=r"^line 2: ") as raised:
+        parse_properties(f"a=1\n{line}".encode())
+    assert "secret" not in str(raised.value)
