@@ -120,7 +120,7 @@ class MetadataSync:
             return bool(answer.blob) and await self._install(kind, answer.blob)
         except (RpcFailure, CodecError, ForeignCluster) as error:
             logger.debug(
-                "metadata fetch from peer failed", kind=kind.name, peer=str(node), error=str(error)
+                "metadata fetch from peer failed", kind=kind.name, peer=str(node), reason=str(error)
             )
             return False
 
@@ -128,14 +128,14 @@ class MetadataSync:
         try:
             blob = await self._read_blob(KEY_OF[kind])
         except Exception as error:
-            logger.debug("metadata fetch from store failed", kind=kind.name, error=str(error))
+            logger.debug("metadata fetch from store failed", kind=kind.name, reason=str(error))
             return False
         try:
             if blob is not None:
                 await self._install(kind, blob)
             return True
         except (CodecError, ForeignCluster) as error:
-            logger.warning("metadata rejected", kind=kind.name, error=str(error))
+            logger.warning("metadata rejected", kind=kind.name, reason=str(error))
             return False
 
     async def _install(self, kind: MetadataKind, blob: bytes) -> bool:

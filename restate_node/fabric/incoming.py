@@ -144,7 +144,7 @@ class IncomingConnection:
             self._reply(rpc_id, RpcFailure(RpcCode.UNKNOWN_METHOD, str(error)))
             return
         except UNDECODABLE as error:
-            logger.warning("malformed request", peer=str(peer), error=str(error))
+            logger.warning("malformed request", peer=str(peer), reason=str(error))
             self._reply(rpc_id, RpcFailure(RpcCode.MALFORMED, str(error)))
             return
         self._router.dispatch(peer, request, partial(self._reply, rpc_id))

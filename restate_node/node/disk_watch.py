@@ -47,8 +47,12 @@ class DiskWatch:
                 self._look()
         return None if self.has_room else self._reason()
 
+    @property
+    def _needed_mib(self) -> int:
+        return -(-self._needed_bytes // MIB)
+
     def _reason(self) -> str:
-        needed = -(-self._needed_bytes // MIB)
+        needed = self._needed_mib
         return f"the disk of this node is full: it takes new work when {needed} MiB are free"
 
     async def run(self) -> None:
@@ -75,7 +79,10 @@ class DiskWatch:
         if has_room:
             logger.info("disk has space again")
         else:
-            logger.warning(self._reason(), free_mib=space.free_bytes // MIB)
+            free_mib, needed_mib = space.free_bytes // MIB, self._needed_mib
+            logger.warning(
+                "the disk of this node is full", free_mib=free_mib, needed_mib=needed_mib
+            )
 
     async def _keep_reserve(self) -> None:
         if self.has_room and not self._reserved_bytes:

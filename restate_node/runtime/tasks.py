@@ -183,7 +183,7 @@ class TaskCenter:
             reason = f"task {task.get_name()} failed with {type(error).__name__}: {error}"
             self.request_shutdown(reason, error, started.number)
         else:
-            logger.warning("task failed", task=task.get_name(), error=str(error), exc_info=error)
+            logger.warning("task failed", task=task.get_name(), reason=str(error), exc_info=error)
 
 
 @asynccontextmanager

@@ -58,7 +58,7 @@ def main() -> int:
     try:
         return run(_serve(inherited, settings.options, settings.memory_bytes))
     except CertificateError as error:
-        logger.error(str(error))
+        logger.error("ingress process cannot start", reason=str(error))
         return 1
 
 
@@ -81,5 +81,5 @@ async def _serve(inherited: Inheritance, options: NodeOptions, memory_bytes: int
     if tracer is not None:
         await tracer.close()
     if cause.error is not None:
-        logger.error(cause.reason, exc_info=cause.error)
+        logger.error("ingress process failed", reason=cause.reason, exc_info=cause.error)
     return int(cause.error is not None)

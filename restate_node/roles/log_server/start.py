@@ -105,8 +105,8 @@ async def prepare(
         case RefuseStart(error):
             raise CannotStart(error)
     logger.warning(
-        f"the log server of N{me.id} lost its data and takes nothing but repairs: run `restatectl "
-        f"replicated-loglet repair --node N{me.id}`"
+        "log server lost its data and takes nothing but repairs",
+        remedy=f"run `restatectl replicated-loglet repair --node N{me.id}`",
     )
     return StartMode.AWAITING_REPAIR
 

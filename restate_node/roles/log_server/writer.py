@@ -182,7 +182,7 @@ class Writer:
 
     def _fail(self, error: StoreError, waiting: list[Staged]) -> None:
         self._failed = True
-        logger.error("log store failed; no more stores are accepted", error=str(error))
+        logger.error("log store failed; no more stores are accepted", reason=str(error))
         self._on_failure(error)
         waiting = waiting + self._written + self._staged
         self._written, self._staged = [], []

@@ -265,7 +265,7 @@ class Controller:
             await self._step()
         except MetadataError as error:
             self._settled = False
-            logger.info("controller waiting for the metadata store", error=str(error))
+            logger.info("controller waiting for the metadata store", reason=str(error))
             await asyncio.sleep(RETRY_S)
         self._log_decisions()
 

@@ -117,7 +117,7 @@ class EpochKeeper:
         try:
             return self._learn(partition, KnownEpoch(decode_epoch_metadata(value.data), value.data))
         except CodecError as error:
-            logger.warning("epoch metadata malformed", partition=partition, error=str(error))
+            logger.warning("epoch metadata malformed", partition=partition, reason=str(error))
             self._known.pop(partition, None)
             self._malformed.add(partition)
             return False
@@ -141,7 +141,7 @@ class EpochKeeper:
                 return False
             raise
         except MetadataRejected as error:
-            logger.warning("epoch metadata rejected", partition=partition, error=str(error))
+            logger.warning("epoch metadata rejected", partition=partition, reason=str(error))
             self.outdated.add(partition)
             return False
         self._learn(partition, KnownEpoch(after, blob))

@@ -91,7 +91,7 @@ class Instructions:
             now = self._clock.monotonic()
             if isinstance(answer, RpcFailure):
                 worker.failed_at = now
-                logger.debug("worker instruction failed", node=str(node), error=str(answer))
+                logger.debug("worker instruction failed", node=str(node), reason=str(answer))
             else:
                 worker.failed_at = None
                 for assignment in due:

@@ -20,7 +20,11 @@ class TrimGapEncountered(Exception):
         self.last = last
 
 
-class NoRepository(CannotProceed):
+class GapNotBridged(CannotProceed):
+    """No source has the trimmed records. The texts are those of Restate, and are logged as such."""
+
+
+class NoRepository(GapNotBridged):
     """The records were trimmed, and no snapshot repository is configured."""
 
     def __init__(self) -> None:
@@ -29,7 +33,7 @@ class NoRepository(CannotProceed):
         )
 
 
-class NoSnapshotAvailable(CannotProceed):
+class NoSnapshotAvailable(GapNotBridged):
     """The records were trimmed, and the repository has no snapshot of the partition."""
 
     def __init__(self) -> None:
@@ -38,7 +42,7 @@ class NoSnapshotAvailable(CannotProceed):
         )
 
 
-class SnapshotBeforeTarget(CannotProceed):
+class SnapshotBeforeTarget(GapNotBridged):
     """The records were trimmed, and all snapshots end before the trim point."""
 
     def __init__(self) -> None:

@@ -34,6 +34,7 @@ from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.errors import (
     CannotProceed,
     DamagedStore,
+    GapNotBridged,
     RecordNotApplied,
     StoreAheadOfLog,
     TrimGapEncountered,
@@ -297,9 +298,11 @@ class PartitionProcessor:
             self._problem = str(cause) or type(cause).__name__
         log = logger.bind(partition=self._partition.id, retry_in_s=pause)
         if is_full and self._failures > 1:
-            log.debug(str(cause))
-        elif parked or isinstance(cause, StoreError | TrimGapEncountered):
+            log.debug("processor paused", reason=str(cause))
+        elif isinstance(cause, GapNotBridged):
             log.warning(str(cause))
+        elif parked or isinstance(cause, StoreError | TrimGapEncountered):
+            log.warning("processor paused", reason=str(cause))
         elif isinstance(cause, RecordNotApplied):
             record = {"lsn": cause.lsn, "command": cause.command, "invocation": cause.invocation}
             log.error("processor failed", **record, exc_info=cause.__cause__)

@@ -17,7 +17,7 @@ errors of the repository.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -139,10 +139,10 @@ class PartitionSnapshots:
             now = self._context.clock.monotonic()
             if now >= refresh_at:
                 refresh_at = now + REFRESH_INTERVAL_S
-                await self._attempt("repository cannot be read", self._refresh)
+                await self._try_to_refresh()
             if self._is_known and may_export() and self._is_due():
                 # After a failure, retry only after the next read of the repository.
-                self._is_known = await self._attempt("snapshot failed", lambda: self.create(None))
+                self._is_known = await self._try_to_create()
             await asyncio.sleep(jittered(CHECK_INTERVAL_S, self._context.rng))
 
     # ------------------------------------------------------------ inside
@@ -156,11 +156,18 @@ class PartitionSnapshots:
         applied = self._store.applied
         return is_due(self._policy, applied, newest, now_ms=now_ms, jitter=self._jitter)
 
-    async def _attempt(self, trouble: str, work: Callable[[], Awaitable[object]]) -> bool:
+    async def _try_to_refresh(self) -> None:
         try:
-            await work()
+            await self._refresh()
         except SNAPSHOT_FAILURES as error:
-            logger.warning(trouble, partition=self._partition.id, reason=str(error))
+            partition = self._partition.id
+            logger.warning("repository cannot be read", partition=partition, reason=str(error))
+
+    async def _try_to_create(self) -> bool:
+        try:
+            await self.create(None)
+        except SNAPSHOT_FAILURES as error:
+            logger.warning("snapshot failed", partition=self._partition.id, reason=str(error))
             return False
         return True
 

@@ -103,7 +103,7 @@ class Application:
             async with asyncio.timeout(PAGE_TIMEOUT_S):
                 return await handler()
         except Exception as error:
-            logger.error("control plane page failed", path=path, error=repr(error))
+            logger.error("control plane page failed", path=path, reason=repr(error))
             return Page(500, TEXT, b"internal error: see the log of this node\n")
 
 

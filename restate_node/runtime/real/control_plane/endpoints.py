@@ -174,7 +174,7 @@ def errors_answered(path: str) -> Generator[None]:
     except Exception as error:
         frame = traceback.extract_tb(error.__traceback__)[-1]
         where = f"{frame.filename}:{frame.lineno}"
-        logger.error("control plane method failed", method=path, error=repr(error), where=where)
+        logger.error("control plane method failed", method=path, reason=repr(error), where=where)
         message = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
         raise ConnectError(Code.INTERNAL, shortened(message)) from None
 

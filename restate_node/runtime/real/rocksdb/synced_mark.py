@@ -72,7 +72,7 @@ class SyncedMark:
             try:
                 _replace(self._path, _text(number))
             except OSError as error:
-                logger.warning("synced mark not written", file=str(self._path), error=str(error))
+                logger.warning("synced mark not written", file=str(self._path), reason=str(error))
                 return
             self._promised = number
 

@@ -66,7 +66,7 @@ class Certificates:
             self.newest = self._load()
         except CertificateError as error:
             logger.warning(
-                "certificate reload failed; the old certificates stay in use", error=str(error)
+                "certificate reload failed; the old certificates stay in use", reason=str(error)
             )
             return
         self._read = found

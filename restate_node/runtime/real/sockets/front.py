@@ -187,7 +187,7 @@ class Front:
         try:
             transport.set_protocol(acceptor(transport, head))
         except Exception as error:
-            logger.error("connection setup failed", error=repr(error))
+            logger.error("connection setup failed", reason=repr(error))
             transport.abort()
 
 

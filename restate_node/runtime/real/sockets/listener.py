@@ -162,7 +162,7 @@ class Listener:
             self._refuse_plaintext(connection)
         except OSError as error:
             connection.close()
-            logger.debug("connection lost during setup", error=str(error))
+            logger.debug("connection lost during setup", reason=str(error))
 
     async def _secure(self, connection: socket.socket, tls: TlsPort) -> None:
         """Use TLS or plaintext, depending on the first byte of the client."""
@@ -180,9 +180,10 @@ class Listener:
             client = str(connection.getpeername()[0])
             if self._loop.time() - self._warned_s > WARNING_INTERVAL_S:
                 self._warned_s = self._loop.time()
-                text = "plaintext refused: this port requires TLS"
                 address = ListenAddress(*connection.getsockname()[:2])
-                logger.warning(text, address=str(address), client=client)
+                logger.warning(
+                    "plaintext refused: this port requires TLS", address=str(address), client=client
+                )
             connection.recv(UNREAD_BYTES_MAX)  # or the answer would be lost with a reset
             connection.send(self._tls.plaintext_answer)
 
@@ -193,7 +194,7 @@ class Listener:
         logger.warning(
             "cannot accept connections; raise the limit of open files (ulimit -n)",
             address=str(self.bound),
-            error=error.strerror,
+            reason=error.strerror,
         )
         for listening in self._sockets:
             self._loop.remove_reader(listening)

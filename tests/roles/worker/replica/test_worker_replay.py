@@ -193,7 +193,7 @@ def test_a_damaged_record_stops_this_partition_only(bad: bytes) -> None:
         with structlog.testing.capture_logs() as lines:
             await world.order(None)
             await asyncio.sleep(20)
-        stopped = [line["event"] for line in lines if line["event"].startswith("LSN 4: ")]
+        stopped = [line for line in lines if line.get("reason", "").startswith("LSN 4: ")]
         assert 2 <= len(stopped) <= 5
         store = one.medium.stores[store_path(P0)]
         assert store.families["data"].rows(b"", b"\xff", 100, reverse=False)
@@ -265,7 +265,7 @@ def test_a_store_ahead_of_the_log_is_parked() -> None:
         with structlog.testing.capture_logs() as lines:
             await world.order(one)
             await asyncio.sleep(10)
-        assert any("the log ends before 4" in line["event"] for line in lines)
+        assert any("the log ends before 4" in line.get("reason", "") for line in lines)
         assert world.metadata.epoch(P0).epoch == 0, "it must not lead"
         world.log.append(pack([*lost, record("k", 5)]))
         await world.caught_up(one)

@@ -205,7 +205,7 @@ def test_certificates_are_replaced_while_the_node_runs(tmp_path: Path) -> None:
         certificates.refresh_once()
     assert certificates.newest is not first
     assert [line["log_level"] for line in logs] == ["warning", "info"]
-    assert certificate.name in logs[0]["error"]
+    assert certificate.name in logs[0]["reason"]
 
 
 @pytest.mark.parametrize(
