@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import closing
 from typing import Final
 
 import structlog
@@ -29,21 +28,16 @@ from restate_node.protocol.invocation.retry import (
 )
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.flow.tree import read_ticket
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.journal_events import last_transient_error
-from restate_node.protocol.partition.journal_table import peek_entry, read_journal
-from restate_node.protocol.partition.lifecycle import owner_of
-from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.destination import Destination
-from restate_node.roles.worker.invoker.eager_state import EagerState
 from restate_node.roles.worker.invoker.events import describe_failure, paused, transient_error
+from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
 from restate_node.roles.worker.invoker.spans import (
-    HEADERS_SEARCHED_BYTES,
     InvocationSpans,
-    trace_headers,
 )
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.services import Headers
@@ -54,8 +48,7 @@ from restate_node.types.execution.attempts import (
     SessionBegin,
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
-from restate_node.types.execution.journal import Entry, MessageType
-from restate_node.types.execution.large_values import MARK, PIECE_BYTES, Piece
+from restate_node.types.execution.large_values import Piece
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,
@@ -72,12 +65,6 @@ HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
-ENTRIES_PER_TURN_MAX: Final = 512
-"""A longer journal is read over several turns of the loop."""
-
-
-class RunIsOver(Exception):
-    """The tables say that this run is no longer wanted."""
 
 
 class InvocationRun:
@@ -97,6 +84,7 @@ class InvocationRun:
         self._span: AttemptSpan | None = None
         self._end: RunEnd | None = None
         self.memory = context.services.memory.share()
+        self._journal = RunJournal(invocation, number, context, self.memory)
         self._unwritten = 0
         """Reports that are on their way to the log, and in memory."""
         self._reports = 0
@@ -104,12 +92,6 @@ class InvocationRun:
         self._stored: asyncio.Event | None = None
         self._go_on: asyncio.Event | None = None
         """Only a run that waits for a retry needs these two."""
-        self._known_record: InvocationRecord | None = None
-        """The record that this attempt has read, until more entries are stored."""
-        self._trace: Headers | None = None
-        """The trace headers. They are cached, because the input that has them may be large."""
-        self._input: Entry | None = None
-        """A small input that was read for its trace headers, until it is sent."""
         self.attempt: Attempt | None = None
         self.failures = 0
         """Attempts in a row that failed without progress."""
@@ -161,7 +143,7 @@ class InvocationRun:
 
     def stored(self, effect: Stored) -> None:
         """Entries are in the journal."""
-        self._known_record = None
+        self._journal.has_grown()
         if effect.is_report:
             self._reports -= 1
             if self._stored is not None:
@@ -177,7 +159,7 @@ class InvocationRun:
     # ------------------------------------------------------------ attempts
 
     async def _try_in_span(self, spans: InvocationSpans) -> Reported | AttemptFailure:
-        span = self._span = spans.attempt(self.invocation, self._record())
+        span = self._span = spans.attempt(self.invocation, self._journal.read_record())
         result = None
         try:
             result = await self._try()
@@ -187,7 +169,7 @@ class InvocationRun:
             span.end(result if isinstance(result, AttemptFailure) else None)
 
     async def _try(self) -> Reported | AttemptFailure:
-        record = self._known_record = self._record()
+        record = self._journal.begin_attempt()
         began_s = self._observer.attempt_began()
         if record.target.scope and not self.retry_count:
             self._continue_counts(record)
@@ -226,85 +208,14 @@ class InvocationRun:
             self.retry_count = backoff.retry_count
             self.failures = backoff.failures if ticket.commands == record.commands else 0
 
-    def _record(self) -> InvocationRecord:
-        record = read_invocation(self._context.store, self.invocation)
-        if record is None or record.stage is not Stage.INVOKED or record.run != self.number:
-            raise RunIsOver
-        return record
-
     def _trace_headers(self, destination: Destination) -> Headers:
         if self._span is not None:
             return self._span.aimed_at(destination)
-        if self._trace is None:
-            beginning = peek_entry(self._context.store, self.invocation, 0, HEADERS_SEARCHED_BYTES)
-            self._trace = trace_headers(beginning)
-            if 0 < len(beginning) < HEADERS_SEARCHED_BYTES:
-                self._input = Entry(MessageType.INPUT_COMMAND, beginning)
-        return self._trace
+        return self._journal.trace_headers()
 
     async def beginning(self, destination: Destination) -> SessionBegin:
         """See `Run`."""
-        ahead = await self._read_ahead()
-        if not destination.has_state:
-            return await self._held_beginning(destination, ahead, None)
-        owner = owner_of(self.invocation, self._known_record or self._record())
-        with closing(EagerState(self._context, owner, destination.handler.preload)) as state:
-            await state.read(self.memory)
-            return await self._held_beginning(destination, ahead, state)
-
-    async def _read_ahead(self) -> list[Entry]:
-        """Read most of a long journal, and hold memory for it. Stored entries never change."""
-        journal: list[Entry] = []
-        held_bytes = 0
-        while True:
-            stop = len(journal) + ENTRIES_PER_TURN_MAX
-            if (self._known_record or self._record()).entries <= stop:
-                return journal
-            page = read_journal(self._context.store, self.invocation, stop, len(journal))
-            assert page, "a journal has the entries that its record counts"
-            size_bytes = held_bytes + sum(len(entry.payload) for entry in page)
-            if self.memory.hold_now(size_bytes):
-                journal += page
-                held_bytes = size_bytes
-                await asyncio.sleep(0)
-            else:
-                del page  # others need the memory
-                await self.memory.hold(size_bytes)
-
-    async def _held_beginning(
-        self, destination: Destination, ahead: list[Entry], state: EagerState | None
-    ) -> SessionBegin:
-        while True:
-            beginning = self._present_beginning(destination, ahead, state)
-            if self.memory.hold_now(size_bytes := _payload_bytes(beginning)):
-                return beginning
-            del beginning  # others need the memory, and the journal may change meanwhile
-            await self.memory.hold(size_bytes)
-
-    def _present_beginning(
-        self, destination: Destination, ahead: list[Entry], state: EagerState | None
-    ) -> SessionBegin:
-        store, record = self._context.store, self._known_record or self._record()
-        first, self._input = self._input, None
-        if first is not None and record.entries == 1:
-            journal = [first]
-        else:
-            journal = ahead + read_journal(store, self.invocation, record.entries, len(ahead))
-        return SessionBegin(
-            self.invocation,
-            destination.protocol_version,
-            journal,
-            b"" if state is None else state.encoded(),
-            state is not None and state.is_partial,
-            record.target.key,
-            self.failures,
-            max(0, self._context.clock.unix_ms() - record.modified_at_ms),
-            record.random_seed,
-            record.idempotency_key,
-            destination.is_bidirectional,
-            record.target.scope,
-            record.limit_key,
-        )
+        return await self._journal.beginning(destination, self.failures)
 
     # ------------------------------------------------------------ failures
 
@@ -322,7 +233,7 @@ class InvocationRun:
         self.last_failure = failure
         step = next_step(self._policy(), self.failures, failure, self._context.rng.random())
         self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
-        target = self._record().target
+        target = self._journal.read_record().target
         logger.warning(
             "attempt failed",
             handler=f"{target.service}/{target.handler}",
@@ -354,7 +265,12 @@ class InvocationRun:
         last = self.last_failure
         is_same = last is not None and (last.code, last.message) == (failure.code, failure.message)
         if last is None and self.retry_count > 1:  # The last failure ended the run before this one.
-            noted = last_transient_error(self._context.store, self.invocation, self._record()) or {}
+            noted = (
+                last_transient_error(
+                    self._context.store, self.invocation, self._journal.read_record()
+                )
+                or {}
+            )
             is_same = describe_failure(failure).items() <= noted.items()
         return () if is_same else (transient_error(failure),)
 
@@ -362,7 +278,7 @@ class InvocationRun:
         self.report(AttemptProgress(self.invocation, self.number, (), None, end, events))
 
     def _policy(self) -> RetryPolicy:
-        record = self._record()
+        record = self._journal.read_record()
         target, pinned = record.target, record.pinned
         where = None if pinned is None else pinned.deployment
         schema, defaults = self._context.services.schema.value, self._context.services.defaults
@@ -398,12 +314,3 @@ def _shown(step: NextStep) -> str:
             return "the invocation is paused"
         case Kill():
             return "the invocation has failed"
-
-
-def _payload_bytes(beginning: SessionBegin) -> int:
-    """The size of journal and state together. Large values are sent piece by piece."""
-    size_bytes, has_large = len(beginning.state), MARK in beginning.state
-    for entry in beginning.journal:
-        size_bytes += len(entry.payload)
-        has_large |= MARK in entry.payload
-    return size_bytes + (PIECE_BYTES if has_large else 0)

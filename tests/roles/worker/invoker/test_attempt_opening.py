@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.roles.worker.invoker import run as invocation_run
+from restate_node.roles.worker.invoker import run_journal
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles
 from restate_node.types.execution.invocations import Success
@@ -45,7 +45,7 @@ def test_a_long_journal_is_replayed_whole(monkeypatch) -> None:
     """Goal: each entry once, in order, though the journal is read over several turns and grows
     meanwhile. Method: tiny pages, a handler that fails after each step, and a stream of signals.
     """
-    monkeypatch.setattr(invocation_run, "ENTRIES_PER_TURN_MAX", 2)
+    monkeypatch.setattr(run_journal, "ENTRIES_PER_TURN_MAX", 2)
     names = [str(number) for number in range(12)]
     executed: list[str] = []
 

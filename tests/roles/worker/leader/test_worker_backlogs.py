@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.invocation_table import running
 from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import Attempt
-from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.invoker.run_journal import RunJournal
 from restate_node.runtime.ports import StoreError
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Invocation, Success, raw_id
@@ -204,7 +204,7 @@ def test_an_internal_error_fails_only_the_attempt(monkeypatch) -> None:
 
 def test_a_run_that_fails_is_found_by_the_next_term(monkeypatch) -> None:
     """Goal: a leader does not continue without one of its runs. Method: a run cannot read once."""
-    raises_once(monkeypatch, InvocationRun, "_record", StoreError("a bad moment"))
+    raises_once(monkeypatch, RunJournal, "read_record", StoreError("a bad moment"))
 
     async def main(world: World) -> None:
         gate = Gate(world)

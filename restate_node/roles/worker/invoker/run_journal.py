@@ -1,0 +1,160 @@
+"""Reads what an attempt begins with: the record of the invocation, its journal, and its state.
+
+    a long journal, page by page ─▶ eager state ─▶ the rest of the journal, in one turn
+
+Stored entries never change, so the first two steps may take several turns of the loop. `run` owns
+one reader for all its attempts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from typing import Final
+
+from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.journal_table import peek_entry, read_journal
+from restate_node.protocol.partition.lifecycle import owner_of
+from restate_node.protocol.partition.stages import Stage
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.destination import Destination
+from restate_node.roles.worker.invoker.eager_state import EagerState
+from restate_node.roles.worker.invoker.spans import (
+    HEADERS_SEARCHED_BYTES,
+    trace_headers,
+)
+from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.services import Headers
+from restate_node.types.execution.attempts import (
+    SessionBegin,
+)
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.large_values import MARK, PIECE_BYTES
+
+ENTRIES_PER_TURN_MAX: Final = 512
+"""A longer journal is read over several turns of the loop."""
+
+
+class RunIsOver(Exception):
+    """The tables say that this run is no longer wanted."""
+
+
+class RunJournal:
+    """The rows of one run. Its methods raise RunIsOver."""
+
+    def __init__(
+        self, invocation: RawInvocationId, run: int, context: RunContext, memory: Share
+    ) -> None:
+        self._invocation = invocation
+        self._run = run
+        self._context = context
+        self._memory = memory
+        self._known_record: InvocationRecord | None = None
+        """The record that this attempt has read, until more entries are stored."""
+        self._trace: Headers | None = None
+        """The trace headers. They are cached, because the input that has them may be large."""
+        self._input: Entry | None = None
+        """A small input that was read for its trace headers, until it is sent."""
+
+    def read_record(self) -> InvocationRecord:
+        """The record as it is stored now."""
+        record = read_invocation(self._context.store, self._invocation)
+        if record is None or record.stage is not Stage.INVOKED or record.run != self._run:
+            raise RunIsOver
+        return record
+
+    def begin_attempt(self) -> InvocationRecord:
+        """Read the record, and keep it for `beginning`."""
+        record = self._known_record = self.read_record()
+        return record
+
+    def has_grown(self) -> None:
+        """More entries are stored, so the kept record is out of date."""
+        self._known_record = None
+
+    def trace_headers(self) -> Headers:
+        """The trace headers that the caller sent with the input."""
+        if self._trace is None:
+            beginning = peek_entry(self._context.store, self._invocation, 0, HEADERS_SEARCHED_BYTES)
+            self._trace = trace_headers(beginning)
+            if 0 < len(beginning) < HEADERS_SEARCHED_BYTES:
+                self._input = Entry(MessageType.INPUT_COMMAND, beginning)
+        return self._trace
+
+    async def beginning(self, destination: Destination, failures: int) -> SessionBegin:
+        """See `Run.beginning`. `failures` is the number of attempts that made no progress."""
+        ahead = await self._read_ahead()
+        if not destination.has_state:
+            return await self._with_memory(destination, failures, ahead, None)
+        owner = owner_of(self._invocation, self._record())
+        with closing(EagerState(self._context, owner, destination.handler.preload)) as state:
+            await state.read(self._memory)
+            return await self._with_memory(destination, failures, ahead, state)
+
+    async def _read_ahead(self) -> list[Entry]:
+        """Read most of a long journal, and hold memory for it. Stored entries never change."""
+        journal: list[Entry] = []
+        held_bytes = 0
+        while True:
+            stop = len(journal) + ENTRIES_PER_TURN_MAX
+            if self._record().entries <= stop:
+                return journal
+            page = read_journal(self._context.store, self._invocation, stop, len(journal))
+            assert page, "a journal has the entries that its record counts"
+            size_bytes = held_bytes + sum(len(entry.payload) for entry in page)
+            if self._memory.hold_now(size_bytes):
+                journal += page
+                held_bytes = size_bytes
+                await asyncio.sleep(0)
+            else:
+                del page  # others need the memory
+                await self._memory.hold(size_bytes)
+
+    async def _with_memory(
+        self, destination: Destination, failures: int, ahead: list[Entry], state: EagerState | None
+    ) -> SessionBegin:
+        """Read the rest, again if need be, until memory is held for exactly what was read."""
+        while True:
+            beginning = self._read_rest(destination, failures, ahead, state)
+            if self._memory.hold_now(size_bytes := _payload_bytes(beginning)):
+                return beginning
+            del beginning  # others need the memory, and the journal may change meanwhile
+            await self._memory.hold(size_bytes)
+
+    def _read_rest(
+        self, destination: Destination, failures: int, ahead: list[Entry], state: EagerState | None
+    ) -> SessionBegin:
+        store, record = self._context.store, self._record()
+        first, self._input = self._input, None
+        if first is not None and record.entries == 1:
+            journal = [first]
+        else:
+            journal = ahead + read_journal(store, self._invocation, record.entries, len(ahead))
+        return SessionBegin(
+            self._invocation,
+            destination.protocol_version,
+            journal,
+            b"" if state is None else state.encoded(),
+            state is not None and state.is_partial,
+            record.target.key,
+            failures,
+            max(0, self._context.clock.unix_ms() - record.modified_at_ms),
+            record.random_seed,
+            record.idempotency_key,
+            destination.is_bidirectional,
+            record.target.scope,
+            record.limit_key,
+        )
+
+    def _record(self) -> InvocationRecord:
+        return self._known_record or self.read_record()
+
+
+def _payload_bytes(beginning: SessionBegin) -> int:
+    """The size of journal and state together. Large values are sent piece by piece."""
+    size_bytes, has_large = len(beginning.state), MARK in beginning.state
+    for entry in beginning.journal:
+        size_bytes += len(entry.payload)
+        has_large |= MARK in entry.payload
+    return size_bytes + (PIECE_BYTES if has_large else 0)
