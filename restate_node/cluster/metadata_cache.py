@@ -29,7 +29,7 @@ from restate_node.wire import metadata_keys
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import decode_partition_table, encode_partition_table
-from restate_node.wire.schema import decode_schema_in_steps, encode_schema
+from restate_node.wire.schema import KnownServices, decode_schema_in_steps, encode_schema
 from restate_node.wire.storage_codec import CodecError, decode_version
 
 
@@ -74,6 +74,7 @@ class MetadataCache:
         self.schema: Watch[Schema] = Watch(Schema(INVALID_VERSION))
         self.newer: Watch[dict[MetadataKind, Newer]] = Watch({})
         """Newer versions that other nodes have announced."""
+        self.known_services = KnownServices()
         self._identity = Identity(cluster_name, 0, None)
         self._versions = MetadataVersions()
         self._blobs: dict[MetadataKind, tuple[Version, bytes]] = {}
@@ -137,7 +138,7 @@ class MetadataCache:
         if kind is not MetadataKind.SCHEMA:
             return self.install(kind, _DECODE[kind](blob), blob)
         try:
-            schema = yield from decode_schema_in_steps(blob)
+            schema = yield from decode_schema_in_steps(blob, self.known_services)
         except CodecError as error:
             schema = self._unreadable(blob, error)
         return self.install(kind, schema, blob)
@@ -227,4 +228,4 @@ class MetadataCache:
             case MetadataKind.PARTITION_TABLE:
                 return encode_partition_table(self.partition_table.value)
             case MetadataKind.SCHEMA:
-                return encode_schema(self.schema.value)
+                return encode_schema(self.schema.value, self.known_services)

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
 import msgspec
@@ -203,62 +204,11 @@ class _Whole(_Schema[_Service]):
     """The schema with all fields that this release knows."""
 
 
-def decode_schema(data: bytes) -> Schema:
-    """Decode a frame. Raises CodecError, also for features that are not supported here."""
-    return at_once(decode_schema_in_steps(data))
+class KnownServices:
+    """A cache of services and their JSON texts, in both directions. Both are immutable.
 
-
-def decode_schema_in_steps(data: bytes) -> Steps[Schema]:
-    """Like `decode_schema`."""
-    yield from pause_if_large(data)
-    text = data if is_json(data) else encode_shape(decode_shape(data, _Whole))
-    outline = decode_shape(text, _Outline)
-    yield from pause_if_large(data)
-    yield from _known.decode_new(_texts_in(outline))
-    yield from pause_if_large(data)
-    listed = yield from mapped(lambda one: built(one, _build_deployment), outline.deployments_v2)
-    return built(outline, lambda shape: _build_schema(shape, listed, data))
-
-
-def encode_schema(schema: Schema) -> bytes:
-    """Encode as a JSON frame, with the unknown fields of its origin."""
-    return at_once(encode_schema_in_steps(schema))
-
-
-def encode_schema_in_steps(schema: Schema) -> Steps[bytes]:
-    """Like `encode_schema`."""
-    assert schema.problem is None, "a schema that could not be read must not be written"
-    deployments = schema.deployments.values()
-    yield from _known.encode_new(one for known in deployments for one in known.services.values())
-    shapes = yield from mapped(_deployment_shape, deployments)
-    subscriptions = list(schema.subscriptions)
-    blob = encode_shape(
-        _Outline(version=schema.version, deployments_v2=shapes, subscriptions=subscriptions)
-    )
-    yield from pause_if_large(blob)
-    origin = schema.origin
-    if origin is None or origin == _known.last_written or (yield from _is_own(origin)):
-        _known.last_written = blob
-        return blob
-    return encode_changed(decode_shape(blob, _Whole), origin)
-
-
-def _is_own(data: bytes) -> Steps[bool]:
-    """Whether this release would write exactly these bytes."""
-    if not is_json(data):
-        return False
-    outline = decode_shape(data, _Outline)
-    are_own = yield from mapped(_known.is_own, _texts_in(outline))
-    return all(are_own) and encode_shape(outline) == data
-
-
-def _texts_in(outline: _Outline) -> Iterator[bytes]:
-    """The texts of all services."""
-    return (bytes(text) for known in outline.deployments_v2 for text in known.services)
-
-
-class _KnownServices:
-    """A cache of services and their JSON texts, in both directions. Both are immutable."""
+    The metadata cache of a node owns one, so a new schema costs only as much as its changes.
+    """
 
     def __init__(self) -> None:
         self._services: dict[bytes, Service] = {}
@@ -304,14 +254,66 @@ class _KnownServices:
         self._texts = {number: known for number, known in self._texts.items() if number in used}
 
 
-_known = _KnownServices()
+def decode_schema(data: bytes, cache: KnownServices | None = None) -> Schema:
+    """Decode a frame. Raises CodecError, also for features that are not supported here."""
+    return at_once(decode_schema_in_steps(data, cache or KnownServices()))
+
+
+def decode_schema_in_steps(data: bytes, cache: KnownServices) -> Steps[Schema]:
+    """Like `decode_schema`."""
+    yield from pause_if_large(data)
+    text = data if is_json(data) else encode_shape(decode_shape(data, _Whole))
+    outline = decode_shape(text, _Outline)
+    yield from pause_if_large(data)
+    yield from cache.decode_new(_texts_in(outline))
+    yield from pause_if_large(data)
+    build = partial(_build_deployment, cache)
+    listed = yield from mapped(lambda one: built(one, build), outline.deployments_v2)
+    cache.keep_only(listed)
+    return built(outline, lambda shape: _build_schema(shape, listed, data))
+
+
+def encode_schema(schema: Schema, cache: KnownServices | None = None) -> bytes:
+    """Encode as a JSON frame, with the unknown fields of its origin."""
+    return at_once(encode_schema_in_steps(schema, cache or KnownServices()))
+
+
+def encode_schema_in_steps(schema: Schema, cache: KnownServices) -> Steps[bytes]:
+    """Like `encode_schema`."""
+    assert schema.problem is None, "a schema that could not be read must not be written"
+    deployments = schema.deployments.values()
+    yield from cache.encode_new(one for known in deployments for one in known.services.values())
+    shapes = yield from mapped(partial(_deployment_shape, cache), deployments)
+    subscriptions = list(schema.subscriptions)
+    blob = encode_shape(
+        _Outline(version=schema.version, deployments_v2=shapes, subscriptions=subscriptions)
+    )
+    yield from pause_if_large(blob)
+    origin = schema.origin
+    if origin is None or origin == cache.last_written or (yield from _is_own(origin, cache)):
+        cache.last_written = blob
+        return blob
+    return encode_changed(decode_shape(blob, _Whole), origin)
+
+
+def _is_own(data: bytes, cache: KnownServices) -> Steps[bool]:
+    """Whether this release would write exactly these bytes."""
+    if not is_json(data):
+        return False
+    outline = decode_shape(data, _Outline)
+    are_own = yield from mapped(cache.is_own, _texts_in(outline))
+    return all(are_own) and encode_shape(outline) == data
+
+
+def _texts_in(outline: _Outline) -> Iterator[bytes]:
+    """The texts of all services."""
+    return (bytes(text) for known in outline.deployments_v2 for text in known.services)
 
 
 # ------------------------------------------------------------------------------ reading
 
 
 def _build_schema(shape: _Outline, deployments: list[Deployment], origin: bytes) -> Schema:
-    _known.keep_only(deployments)
     return Schema(
         Version(shape.version),
         _by("deployment", {known.id: known for known in deployments}, len(deployments)),
@@ -320,8 +322,8 @@ def _build_schema(shape: _Outline, deployments: list[Deployment], origin: bytes)
     )
 
 
-def _build_deployment(shape: _Deployment[msgspec.Raw]) -> Deployment:
-    services = [_known.value(bytes(service)) for service in shape.services]
+def _build_deployment(cache: KnownServices, shape: _Deployment[msgspec.Raw]) -> Deployment:
+    services = [cache.value(bytes(service)) for service in shape.services]
     return Deployment(
         id=shape.id,
         **_build_address(shape),
@@ -464,7 +466,7 @@ def _ms(duration: _Duration | str | None) -> int | None:
 # ------------------------------------------------------------------------------ writing
 
 
-def _deployment_shape(deployment: Deployment) -> _Deployment[msgspec.Raw]:
+def _deployment_shape(cache: KnownServices, deployment: Deployment) -> _Deployment[msgspec.Raw]:
     return _Deployment(
         id=deployment.id,
         ty=_address_shape(deployment),
@@ -472,7 +474,7 @@ def _deployment_shape(deployment: Deployment) -> _Deployment[msgspec.Raw]:
         supported_protocol_versions=_Versions(
             deployment.protocol_version_min, deployment.protocol_version_max
         ),
-        services=[msgspec.Raw(_known.text(known)) for known in deployment.services.values()],
+        services=[msgspec.Raw(cache.text(known)) for known in deployment.services.values()],
         delivery_options=_DeliveryOptions(dict(deployment.additional_headers)),
         sdk_version=deployment.sdk_version,
         metadata=dict(deployment.metadata) or UNSET,

@@ -21,6 +21,7 @@ from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.steps import WEIGHT_PER_STEP
 from restate_node.wire.schema import (
+    KnownServices,
     decode_schema,
     decode_schema_in_steps,
     encode_schema,
@@ -53,48 +54,54 @@ def test_only_what_is_new_is_decoded() -> None:
     """Goal: the cost of a registration depends on the change, not on the size of the schema.
     Method: services in both schemas are the same objects; changed ones are decoded.
     """
-    first = decode_schema(encode_shape(OPTIONS))
+    known = KnownServices()
+    first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
     full = deployment.services["Full"]
     more = {**deployment.services, "New": replace(full, name="New", revision=9)}
     changed = replace(first, deployments={deployment.id: replace(deployment, services=more)})
-    services = decode_schema(encode_schema(changed)).deployments[deployment.id].services
+    services = (
+        decode_schema(encode_schema(changed, known), known).deployments[deployment.id].services
+    )
     assert services["Full"] is full
     assert services["New"] == more["New"]
 
 
 def test_many_new_services_take_many_steps() -> None:
     """Goal: the work of one step is bounded, in both directions. Method: count the steps."""
-    first = decode_schema(encode_shape(OPTIONS))
+    known = KnownServices()
+    first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
     names = [f"S{number}" for number in range(5 * WEIGHT_PER_STEP)]
     services = {name: replace(deployment.services["Full"], name=name) for name in names}
     large = replace(first, deployments={deployment.id: replace(deployment, services=services)})
-    assert len(list(encode_schema_in_steps(large))) >= 10
-    blob = encode_schema(large)
-    assert list(decode_schema_in_steps(encode_shape(OPTIONS))) == []
-    assert len(list(decode_schema_in_steps(blob))) >= 10
-    assert decode_schema(blob) == large
+    assert len(list(encode_schema_in_steps(large, known))) >= 10
+    blob = encode_schema(large, known)
+    assert list(decode_schema_in_steps(encode_shape(OPTIONS), known)) == []
+    assert len(list(decode_schema_in_steps(blob, known))) >= 10
+    assert decode_schema(blob, known) == large
 
 
 def test_many_deployments_take_many_steps() -> None:
     """Goal and method: as above, with deployments that have no services."""
-    first = decode_schema(encode_shape(OPTIONS))
+    known = KnownServices()
+    first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
     ids = [f"dp_{number}" for number in range(5 * WEIGHT_PER_STEP)]
     large = replace(first, deployments={i: replace(deployment, id=i, services={}) for i in ids})
-    assert len(list(encode_schema_in_steps(large))) >= 5
-    assert len(list(decode_schema_in_steps(encode_schema(large)))) >= 5
+    assert len(list(encode_schema_in_steps(large, known))) >= 5
+    assert len(list(decode_schema_in_steps(encode_schema(large, known), known))) >= 5
 
 
 def test_removed_services_are_forgotten() -> None:
     """Goal: the cache does not grow with past registrations. Method: a service that left the schema
     and returns is another object.
     """
-    first = decode_schema(encode_shape(OPTIONS))
-    decode_schema(encode_schema(replace(first, deployments={})))
+    known = KnownServices()
+    first = decode_schema(encode_shape(OPTIONS), known)
+    decode_schema(encode_schema(replace(first, deployments={}), known), known)
     (before,) = first.deployments.values()
-    (after,) = decode_schema(encode_shape(OPTIONS)).deployments.values()
+    (after,) = decode_schema(encode_shape(OPTIONS), known).deployments.values()
     assert after == before and after.services["Full"] is not before.services["Full"]
 
 

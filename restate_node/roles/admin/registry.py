@@ -37,7 +37,7 @@ from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import VALUE_BYTES_MAX
 from restate_node.types.textual_ids import IdKind, id_text, ulid
 from restate_node.wire.metadata_keys import SCHEMA_KEY
-from restate_node.wire.schema import decode_schema_in_steps, encode_schema_in_steps
+from restate_node.wire.schema import KnownServices, decode_schema_in_steps, encode_schema_in_steps
 
 logger = structlog.get_logger(__name__)
 
@@ -204,7 +204,9 @@ class SchemaRegistry:
             decided = decide(schema)
             if isinstance(decided, RegistrationRefusal):
                 raise RegistryRefused(decided)
-            return None if decided is schema else await _encoded(decided)
+            if decided is schema:
+                return None
+            return await _encoded(decided, self._metadata.known_services)
 
         blob = await self._store.update_async(SCHEMA_KEY, edit)
         if blob is None:
@@ -219,12 +221,12 @@ class SchemaRegistry:
         known = self.schema
         if known.origin == blob and known.problem is None:
             return known
-        return await run_steps(decode_schema_in_steps(blob))
+        return await run_steps(decode_schema_in_steps(blob, self._metadata.known_services))
 
 
-async def _encoded(schema: Schema) -> bytes:
+async def _encoded(schema: Schema, known: KnownServices) -> bytes:
     """Encode the registry. Raises RegistryRefused if it is too large for the metadata store."""
-    blob = await run_steps(encode_schema_in_steps(schema))
+    blob = await run_steps(encode_schema_in_steps(schema, known))
     if len(blob) > VALUE_BYTES_MAX:
         text = (
             f"The registry is full: it would have {len(blob)} bytes with this change, and at most "
