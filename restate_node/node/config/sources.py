@@ -4,7 +4,7 @@
 
 pydantic-settings does the merging, over a model that is generated from the option classes. Every
 field of that model is `Any`: values stay as they were written, because our own messages name the
-key, the place and the remedy, and because aliases in kebab case break its `env_prefix`. Keys are
+key, the source and the remedy, and because aliases in kebab case break its `env_prefix`. Keys are
 therefore turned to snake case on the way in and back to kebab case on the way out.
 
 It is imported only here and only while loading: measured, it adds 8.6 MB to the resident memory of
@@ -36,17 +36,10 @@ def merged(
     from pydantic import create_model
     from pydantic_settings import (
         BaseSettings,
-        EnvSettingsSource,
         InitSettingsSource,
         PydanticBaseSettingsSource,
         SettingsConfigDict,
     )
-
-    class Environment(EnvSettingsSource):
-        """Reads the mapping that it is given instead of the process's environment."""
-
-        def _load_env_vars(self) -> Mapping[str, str | None]:
-            return _identifiers(environ)
 
     class Merge(BaseSettings):
         """Decides which sources there are, and their order."""
@@ -64,7 +57,7 @@ def merged(
         ) -> tuple[PydanticBaseSettingsSource, ...]:
             return (
                 InitSettingsSource(settings_cls, _identifiers(flags)),
-                Environment(settings_cls),
+                InitSettingsSource(settings_cls, _identifiers(environ)),
                 InitSettingsSource(settings_cls, _identifiers(file)),
             )
 
