@@ -30,6 +30,7 @@ from restate_node.protocol.sticky_keys import Distance
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
+from restate_node.types.backoff import Backoff
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, plain_text
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
@@ -265,8 +266,8 @@ class _Tries(msgspec.Struct, gc=False):
 
     def pause_s(self) -> float:
         """The pause before the next attempt. It grows with every failure."""
-        doublings = min(self.failures - 1, 16)
-        return min(self.patience.pause_s * 2**doublings, self.patience.pause_s_max)
+        backoff = Backoff(self.patience.pause_s, self.patience.pause_s_max)
+        return backoff.exact_pause_s(self.failures - 1)
 
 
 def _round_lengths_s(mean_s: float) -> Iterator[float]:

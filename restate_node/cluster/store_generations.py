@@ -37,7 +37,7 @@ class StoreGenerations:
     """The numbers of one data directory. A store is named by its directory."""
 
     def __init__(self, disk: Disk) -> None:
-        """Raises StoreError."""
+        """Read the generations on the disk. Raises StoreError."""
         self._disk = disk
         self._stores: dict[str, int] = {}
         self._required = max(self._read(FILE), self._read(f"{_PARTITIONS}/{FILE}"))

@@ -30,7 +30,7 @@ class DiskWatch:
     """The handle; `run` is one task."""
 
     def __init__(self, disk: Disk, clock: Clock) -> None:
-        """Raises StoreError."""
+        """Take a first look at the disk. Raises StoreError."""
         self._disk = disk
         self._clock = clock
         self._looked_s = 0.0

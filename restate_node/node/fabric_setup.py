@@ -15,7 +15,7 @@ from restate_node.types.options.node import NodeOptions
 def open_fabric(
     options: NodeOptions, transport: Transport, directory: Directory, tasks: TaskCenter, rng: Random
 ) -> Fabric:
-    """It accepts the connections of the transport from now on."""
+    """Create the fabric of a process. It accepts connections at once."""
     networking = options.networking
     opening_ms = max(networking.connect_timeout_ms, networking.handshake_timeout_ms)
     return Fabric(transport, directory, tasks, rng, secret_of(options), opening_ms / 1000)

@@ -26,7 +26,7 @@ class PortSecurity:
     """The security of one node. It loads certificates only if a port uses TLS."""
 
     def __init__(self, options: NodeOptions) -> None:
-        """Raises CertificateError."""
+        """Load the certificates. Raises CertificateError."""
         self._tls = options.tls
         self._secret = secret_of(options)
         self._modes = {

@@ -33,8 +33,8 @@ class RequestSigner(Protocol):
     """Makes the identity headers of a request."""
 
     def headers(self, path: str, key: str = "") -> Headers:
-        """For a request to `path`, below the prefix of the deployment's address, for the object of
-        that key.
+        """Sign a request. `path` lacks the prefix of the deployment's address. `key` is the key of
+        the called object, if any.
         """
         ...
 

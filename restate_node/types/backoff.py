@@ -18,10 +18,13 @@ class Backoff:
     longest_s: float
     factor: float = 2.0
 
+    def exact_pause_s(self, failures: int) -> float:
+        """The pause after a failure with so many earlier ones."""
+        return min(self.longest_s, self.first_s * self.factor ** min(failures, 30))
+
     def pause_s(self, failures: int, rng: Random) -> float:
-        """The pause after a failure with so many earlier ones, `jittered`."""
-        grown_s = self.first_s * self.factor ** min(failures, 30)
-        return jittered(min(self.longest_s, grown_s), rng)
+        """The same, `jittered`, for callers that may fail together."""
+        return jittered(self.exact_pause_s(failures), rng)
 
 
 def jittered(seconds: float, rng: Random) -> float:

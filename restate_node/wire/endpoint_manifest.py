@@ -151,7 +151,7 @@ class Manifest:
 
 
 def parse_manifest(content_type: str | None, body: bytes) -> Manifest:
-    """Raises BadManifest."""
+    """Parse and check the answer to a discovery. Raises BadManifest."""
     return at_once(parse_manifest_in_steps(content_type, body))
 
 

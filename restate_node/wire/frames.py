@@ -82,7 +82,7 @@ def encode_handshake(message: Hello | Welcome | Refused | Proof) -> bytes:
 
 
 def decode_handshake(frame: bytes) -> Hello | Welcome | Refused | Proof:
-    """Raises MalformedFrame."""
+    """Decode one of the first frames of a connection. Raises MalformedFrame."""
     try:
         return _handshake.decode(frame)
     except (msgspec.DecodeError, ValueError) as error:

@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restate_node.node.config.values import (
-    duration_text,
+    duration_in_one_unit,
     parse,
     parse_duration,
     parse_size,
     render,
-    size_text,
+    size_in_one_unit,
 )
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.options.settings import Kind, of_kind
@@ -139,8 +139,8 @@ def test_other_refusals(kind: Kind, raw: Any) -> None:
 @given(st.integers(0, 10**12))
 def test_numbers_survive_their_text(number: int) -> None:
     """Goal: text loses nothing. How: any duration and size, written and read."""
-    assert parse_duration(duration_text(number)) == number
-    assert parse_size(size_text(number)) == number
+    assert parse_duration(duration_in_one_unit(number)) == number
+    assert parse_size(size_in_one_unit(number)) == number
 
 
 @given(st.text())

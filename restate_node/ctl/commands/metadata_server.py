@@ -16,6 +16,7 @@ from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, Reply, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style, size_text
+from restate_node.types.backoff import Backoff
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus
@@ -190,7 +191,7 @@ class NotRemoved(CtlError):
 
 async def _patiently(cluster: Cluster, call: Callable[[], Awaitable[object]]) -> None:
     """Retry a call while another change of members is under way, or there is no leader."""
-    pause_ms = PAUSE_MS
+    backoff = Backoff(PAUSE_MS / 1000, PAUSE_MS_MAX / 1000)
     for attempt in range(ROUNDS_MAX):
         try:
             await call()
@@ -199,8 +200,7 @@ async def _patiently(cluster: Cluster, call: Callable[[], Awaitable[object]]) ->
             if attempt == ROUNDS_MAX - 1 or not _is_passing(error):
                 raise
         cluster.forgive()
-        await asyncio.sleep(pause_ms / 1000)
-        pause_ms = min(PAUSE_MS_MAX, pause_ms * 2)
+        await asyncio.sleep(backoff.exact_pause_s(attempt))
 
 
 def _is_passing(error: CtlError) -> bool:

@@ -79,9 +79,9 @@ def render(setting: Setting, value: Any) -> str:
         return _quote(HIDDEN)
     match setting.kind:
         case Kind.DURATION:
-            return _quote(duration_text(value))
+            return _quote(duration_in_one_unit(value))
         case Kind.SIZE:
-            return _quote(size_text(value))
+            return _quote(size_in_one_unit(value))
         case Kind.CHOICE:
             return _quote(value.value)
         case Kind.CHOICES:
@@ -100,7 +100,7 @@ def render(setting: Setting, value: Any) -> str:
             return _quote(str(value))
 
 
-def duration_text(duration_ms: int) -> str:
+def duration_in_one_unit(duration_ms: int) -> str:
     """The largest unit that needs no fraction: 90000 is `90s`, 120000 is `2m`."""
     for unit in ("d", "h", "m", "s"):
         length_ms = _UNITS_MS[unit]
@@ -109,7 +109,7 @@ def duration_text(duration_ms: int) -> str:
     return f"{duration_ms}ms" if duration_ms else "0s"
 
 
-def size_text(size_bytes: int) -> str:
+def size_in_one_unit(size_bytes: int) -> str:
     """The largest binary unit that needs no fraction."""
     for unit, name in (("ti", "TiB"), ("gi", "GiB"), ("mi", "MiB"), ("ki", "KiB")):
         if size_bytes and size_bytes % _BYTES[unit] == 0:

@@ -41,7 +41,7 @@ class RecordLimit:
         return min(self.configured_bytes, taken)
 
     def check(self, size_bytes: int) -> None:
-        """Raises RecordTooLarge."""
+        """Check the size of a record. Raises RecordTooLarge."""
         if size_bytes <= min(self.configured_bytes, RECORD_BYTES_MAX_AT_FIRST):
             return  # small enough for every version, so the members need not be checked
         allowed = self.bytes_max

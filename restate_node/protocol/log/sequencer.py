@@ -58,7 +58,7 @@ class SequencerOptions:
     """Groups that are stored at the same time."""
 
     def validate(self) -> None:
-        """Raises ValueError with the limit to change."""
+        """Check the limits. Raises ValueError with the limit to change."""
         for name, limit in asdict(self).items():
             if limit < 1:
                 raise ValueError(f"{name} must be at least 1")

@@ -180,7 +180,9 @@ class InvocationIndex:
         before: Callable[[bytes], bytes | None],
         after: bytes | None,
     ) -> None:
-        """Most writes only change the journal length of a running invocation: keep that cheap."""
+        """Add the write of one invocation to `change`. Most writes only lengthen the journal of a
+        running invocation, and these return before any row is decoded.
+        """
         was_in_memory = key in self._invoked
         has_room = was_in_memory or len(self._invoked) + len(change.invoked) < IN_MEMORY_MAX
         is_in_memory = has_room and after is not None and stage_of(key, after) == Stage.INVOKED

@@ -143,7 +143,7 @@ def write_invocation(invocation: RawInvocationId, record: InvocationRecord | Non
 
 
 def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationRecord:
-    """Raises CorruptTable, NewerFormat."""
+    """Decode a row. Raises CorruptTable, NewerFormat."""
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:

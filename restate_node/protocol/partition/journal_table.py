@@ -129,7 +129,7 @@ def events_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[Even
 
 
 def decode_event(invocation: RawInvocationId, raw: bytes) -> EventRecord:
-    """Raises CorruptTable."""
+    """Decode a row. Raises CorruptTable."""
     try:
         return _event_decoder.decode(raw)
     except UNDECODABLE as error:

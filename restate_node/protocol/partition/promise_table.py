@@ -50,7 +50,7 @@ def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutati
 
 
 def decode_promise(raw: bytes) -> PromiseRecord:
-    """Raises CorruptTable."""
+    """Decode a row. Raises CorruptTable."""
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:

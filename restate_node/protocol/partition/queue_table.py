@@ -110,7 +110,7 @@ def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> Wa
 
 
 def decode_waiting(key: bytes, value: bytes) -> Waiting:
-    """Raises CorruptTable."""
+    """Decode a row of an inbox. Raises CorruptTable."""
     owner, position = owner_in(key)
     if len(key) != position + _NUMBER.size:
         raise CorruptTable(f"malformed key {key.hex()} of an inbox")

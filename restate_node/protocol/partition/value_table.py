@@ -72,7 +72,7 @@ def large_value_in(tables: TableReader, data: bytes) -> LargeValue | None:
 
 
 def read_piece(tables: TableReader, reference: Reference, number: int) -> bytes:
-    """Raises ValueDeleted."""
+    """One piece of a large value. Raises ValueDeleted."""
     content = tables.get(_piece_key(reference, number))
     if content is None:
         raise ValueDeleted("a large value was deleted while it was read")
@@ -97,7 +97,7 @@ def whole(tables: TableReader, value: bytes) -> bytes:
 
 
 def read_value(tables: TableReader, reference: Reference) -> ValueRecord | None:
-    """Raises CorruptTable."""
+    """The record of a large value, if it exists. Raises CorruptTable."""
     raw = tables.get(VALUE + reference)
     try:
         return None if raw is None else _decoder.decode(raw)

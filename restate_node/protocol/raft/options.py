@@ -33,7 +33,7 @@ class RaftOptions:
     """Recent events that the message of an `IllegalState` includes."""
 
     def validate(self) -> None:
-        """Raises ValueError if the options contradict each other."""
+        """Check the options. Raises ValueError if the options contradict each other."""
         if not 0 < self.heartbeat_ticks < self.election_ticks:
             raise ValueError(
                 f"heartbeat_ticks={self.heartbeat_ticks} must lie between 0 and "

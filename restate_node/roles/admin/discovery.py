@@ -141,7 +141,7 @@ def _other_version(address: EndpointAddress) -> tuple[str, str]:
 async def _fetch(
     transport: ServiceTransport, address: EndpointAddress, head: RequestHead
 ) -> Fetched:
-    """Raises ServiceError."""
+    """Ask a deployment for its manifest. Raises ServiceError."""
     for pause_s in PAUSES_OF_FUNCTIONS_S if is_arn(address.uri) else PAUSES_S:
         try:
             answer = await fetch(transport, address, head, body_bytes_max=MANIFEST_BYTES_MAX)

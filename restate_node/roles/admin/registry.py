@@ -111,7 +111,10 @@ class SchemaRegistry:
         return self._metadata.schema.value
 
     async def register(self, wanted: Registration) -> Registered:
-        """Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError."""
+        """Discover and store a deployment.
+
+        Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
+        """
         uri = wanted.address.uri
         if not wanted.force and deployment_at(self.schema, uri) is not None:
             # A registered deployment stays unchanged, even while it does not answer.
@@ -137,7 +140,10 @@ class SchemaRegistry:
         return await self._change(decide, dry_run=wanted.dry_run)
 
     async def update(self, deployment: str, change: DeploymentChange) -> Registered:
-        """Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError."""
+        """Change a deployment.
+
+        Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
+        """
         known = self.schema.deployments.get(deployment)
         if known is None:
             text = f"The requested deployment '{deployment}' does not exist"
@@ -151,7 +157,7 @@ class SchemaRegistry:
         return await self._change(decide, dry_run=change.dry_run)
 
     async def remove(self, deployment: str) -> None:
-        """Raises RegistryRefused, MetadataError, CodecError."""
+        """Remove a deployment. Raises RegistryRefused, MetadataError, CodecError."""
         await self._edit(lambda schema: registration.remove(schema, deployment))
         logger.info("deployment removed", deployment=deployment)
 

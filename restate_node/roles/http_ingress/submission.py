@@ -163,7 +163,7 @@ class InvocationClient:
             Controlled,
         )
         if answer.status is not ControlStatus.DONE:
-            raise Unanswered("the beginning of the value is no longer kept")
+            raise Unanswered("the partition has already deleted the first pieces of the value")
 
     async def _send_value(
         self, invocation: RawInvocationId, beginning: bytes, rest: PieceReader

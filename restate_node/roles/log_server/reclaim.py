@@ -36,11 +36,11 @@ class Mergeable(Protocol):
     """The part of a store that this module uses."""
 
     async def flush(self) -> None:
-        """Raises StoreError."""
+        """Write the rows in memory to files. Raises StoreError."""
         ...
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
-        """Raises StoreError."""
+        """Free the space of deleted rows in the range. Raises StoreError."""
         ...
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-TURN_S_MAX: Final = 0.010
+PARTITIONS_TURN_S_MAX: Final = 0.010
 
 
 class TurnBudget:
@@ -27,8 +27,8 @@ class TurnBudget:
 
     async def room_for(self, seconds: float) -> None:
         """Wait until the budget has room for a step that may take this long. Cancellation-safe."""
-        assert seconds <= TURN_S_MAX, "a step fits into a turn"
-        while self._spent_s + seconds > TURN_S_MAX:
+        assert seconds <= PARTITIONS_TURN_S_MAX, "a step fits into a turn"
+        while self._spent_s + seconds > PARTITIONS_TURN_S_MAX:
             loop = asyncio.get_running_loop()
             if not self._line:
                 loop.call_soon(self._wake)

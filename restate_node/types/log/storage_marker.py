@@ -35,7 +35,7 @@ def encode_marker(marker: StorageMarker) -> bytes:
 
 
 def decode_marker(raw: bytes) -> StorageMarker:
-    """Raises ValueError if the data is not a marker."""
+    """Decode a stored marker. Raises ValueError if the data is not a marker."""
     try:
         return msgspec.json.decode(raw, type=StorageMarker)
     except UNDECODABLE as error:

@@ -7,10 +7,10 @@ from collections import Counter
 
 import pytest
 
-from restate_node.roles.worker.turn_budget import TURN_S_MAX, TurnBudget
+from restate_node.roles.worker.turn_budget import PARTITIONS_TURN_S_MAX, TurnBudget
 
 SLICES_PER_TURN = 4
-SLICE_S = TURN_S_MAX / (SLICES_PER_TURN + 0.5)
+SLICE_S = PARTITIONS_TURN_S_MAX / (SLICES_PER_TURN + 0.5)
 
 
 @pytest.mark.parametrize("partitions", [1, 2, 24])
@@ -38,7 +38,7 @@ async def test_partitions_have_one_budget(partitions: int) -> None:
 async def test_a_partition_that_stops_holds_up_no_other() -> None:
     """Goal: the line outlives its first member. Method: cancel it while another waits behind it."""
     budget = TurnBudget()
-    budget.spend(TURN_S_MAX)
+    budget.spend(PARTITIONS_TURN_S_MAX)
     first, second = (asyncio.create_task(budget.room_for(SLICE_S)) for _ in range(2))
     await asyncio.sleep(0)
     first.cancel()
@@ -60,6 +60,6 @@ async def test_short_steps_do_not_starve_a_long_one() -> None:
     others = [asyncio.create_task(trickle())]
     await asyncio.sleep(0)
     others.append(asyncio.create_task(trickle()))
-    await asyncio.wait_for(budget.room_for(TURN_S_MAX), 5)
+    await asyncio.wait_for(budget.room_for(PARTITIONS_TURN_S_MAX), 5)
     for task in others:
         task.cancel()

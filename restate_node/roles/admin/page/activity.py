@@ -57,7 +57,7 @@ class Activity:
         self._cost_s = 0.0
 
     async def summary(self) -> Row:
-        """Raises QueryError."""
+        """The figures for the overview. Raises QueryError."""
         async with self._lock:
             began = self._clock.monotonic()
             if self._summary is None or began >= self._expires_at:

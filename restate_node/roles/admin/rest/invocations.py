@@ -215,7 +215,7 @@ class Invocations:
             raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
 
     async def _resumed(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """Raises RequestRefused."""
+        """The request to resume. Raises RequestRefused."""
         where = _where(options, _KEEP)
         if where == _KEEP:
             return ControlRequest(Control.RESUME, invocation)
@@ -227,7 +227,7 @@ class Invocations:
         return ControlRequest(Control.RESUME, invocation, deployment.id)
 
     async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """Raises RequestRefused."""
+        """The request to restart as new. Raises RequestRefused."""
         length, where = _from(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
         again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length)

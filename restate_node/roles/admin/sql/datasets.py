@@ -118,7 +118,7 @@ class TableScanner:
         return self._all_rows(restriction)
 
     def _fewer_rows(self, restriction: Restriction) -> Iterable[RecordBatch]:
-        """Raises OnlyByKey."""
+        """Scan with this restriction. Raises OnlyByKey."""
         if self._first is not None:
             return self._first_rows(restriction, self._first)
         if self._table.name in LISTED_TABLES and self._names <= COUNTED_COLUMNS:

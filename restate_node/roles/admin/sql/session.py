@@ -96,7 +96,7 @@ def _parsed(context: Any, query: JsonQuery) -> Any:
 
 
 def _planned(context: Any, query: JsonQuery) -> Any:
-    """Raises QueryRefused."""
+    """Let DataFusion plan the query. Raises QueryRefused."""
     options = (
         datafusion.SQLOptions()
         .with_allow_ddl(False)

@@ -23,7 +23,7 @@ from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.memory_budget import Share
 
 PAGE_ROWS_MAX: Final = 512
-TURN_BYTES_MAX: Final = 1024 * 1024
+READ_BYTES_PER_TURN_MAX: Final = 1024 * 1024
 """After a larger page, the loop gets a turn."""
 
 
@@ -67,7 +67,7 @@ class EagerState:
                 memory.reuse(kept_bytes)
                 continue
             self._add(page)
-            if len(page) == PAGE_ROWS_MAX or page_bytes > TURN_BYTES_MAX:
+            if len(page) == PAGE_ROWS_MAX or page_bytes > READ_BYTES_PER_TURN_MAX:
                 del page
                 await asyncio.sleep(0)
         if not self._is_full:

@@ -20,7 +20,7 @@ from restate_node.wire.service_pieces import frames_with_values
 
 BACKLOG_BYTES_MAX: Final = 1024 * 1024
 """Above it, the sender waits until the service has read most of this."""
-TURN_BYTES_MAX: Final = 32 * 1024
+SENT_BYTES_PER_TURN_MAX: Final = 32 * 1024
 """After a larger chunk of a journal, the loop gets a turn."""
 
 
@@ -82,7 +82,7 @@ class Sender:
         while chunks:
             for frames in chunks:
                 await (self._write_with_values(frames) if MARK in frames else self._write(frames))
-                if len(frames) > TURN_BYTES_MAX:
+                if len(frames) > SENT_BYTES_PER_TURN_MAX:
                     await asyncio.sleep(0)
             chunks, self._waiting = self._waiting, []
         self._is_busy = False

@@ -34,7 +34,7 @@ QUEUED_RUNS_MAX: Final = 256
 RUNNING_MAX: Final = 10_000
 """The limit for a service on the node. Its other slots stay free for other clients."""
 ROOM_PAUSE_S: Final = 0.05
-TURN_S_MAX: Final = 1.0
+DRAINING_S_MAX: Final = 1.0
 """A partition whose log is unavailable must not keep the turn."""
 
 
@@ -101,7 +101,7 @@ class Backlogs:
             self.drained.clear()
             self._term.propose(self._key, wal.DrainBacklog(producer))
             with suppress(TimeoutError):
-                async with asyncio.timeout(TURN_S_MAX):
+                async with asyncio.timeout(DRAINING_S_MAX):
                     await self.drained.wait()
         await self.drained.wait()
 

@@ -73,7 +73,7 @@ class Log(Protocol):
     def reader(self, log: LogId, from_lsn: Lsn) -> LogReader: ...
 
     async def find_tail(self, log: LogId) -> FoundTail:
-        """Raises UnknownLog, LogUnavailable."""
+        """Find the end of the log. Raises UnknownLog, LogUnavailable."""
         ...
 
     async def trim_point(self, log: LogId) -> Lsn:

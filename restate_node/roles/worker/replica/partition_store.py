@@ -82,7 +82,10 @@ class PartitionStore:
     """A TableReader; changed by committing transactions."""
 
     def __init__(self, partition: PartitionId, store: KeyValueStore) -> None:
-        """Raises StoreError, CorruptTable, NewerFormat."""
+        """Read how far the store has applied its log.
+
+        Raises StoreError, CorruptTable, NewerFormat.
+        """
         self._store = store
         self._partition = partition
         self._rows = BufferedRows(store)

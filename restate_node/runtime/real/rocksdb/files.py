@@ -34,7 +34,7 @@ _MANIFEST: Final = re.compile(rb"MANIFEST-\d+\n")
 
 
 def check_files(directory: Path) -> None:
-    """Raises StoreDamaged if opening would delete data."""
+    """Check the files of a store. Raises StoreDamaged if opening would delete data."""
     doing = f"open store {directory.name}"
     names = sorted(os.listdir(directory)) if directory.is_dir() else []
     if CURRENT not in names:

@@ -46,7 +46,7 @@ class Certificates:
     """Holds the newest usable contexts."""
 
     def __init__(self, options: TlsOptions) -> None:
-        """Raises CertificateError."""
+        """Load the files. Raises CertificateError."""
         self._options = options
         self._read = self._contents()
         self.newest = self._load()

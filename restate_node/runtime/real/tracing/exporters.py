@@ -118,7 +118,7 @@ class _JsonExporter(SpanExporter):
         return client_context(self._ca_file) if self._url.startswith("https:") else None
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
-        """Raises OSError, which the batch processor logs."""
+        """Send the spans. Raises OSError, which the batch processor logs."""
         text = MessageToJson(encode_spans(spans), indent=None, use_integers_for_enums=True)
         body = json.dumps(json.loads(text, object_hook=_with_hex_ids)).encode()
         request = Request(self._url, body, self._headers)
