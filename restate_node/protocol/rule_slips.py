@@ -21,7 +21,7 @@ import msgspec
 from restate_node.protocol.rule_book import NewLimits, PutRule
 from restate_node.types.execution.rules import Rate
 
-_RIGHT_PATHS: Final = {
+_EXAMPLES: Final = {
     "concurrency": '"limits": {"concurrency": 2}',
     "rate": '"limits": {"rate": {"count": 10, "per": "second", "burst": 1}}',
     "limits": '"limits": {"concurrency": 2, "rate": {"count": 10, "per": "second"}}',
@@ -43,7 +43,8 @@ def slip_in(rule: Mapping[str, object]) -> str | None:
     """What is wrong with the JSON of a rule, and where the limit belongs; None if nothing is."""
     for path, meant in islice(_suspects(rule), _FIELDS_MAX):
         if meant is not None:
-            return f"the field {path[:_NAME_CHARACTERS_MAX]!r} sets no limit: write {_RIGHT_PATHS[meant]}"
+            shown = path[:_NAME_CHARACTERS_MAX]
+            return f"the field {shown!r} sets no limit: write {_EXAMPLES[meant]}"
     return None
 
 
@@ -63,7 +64,7 @@ def _suspects(rule: Mapping[str, object]) -> Iterator[tuple[str, str | None]]:
 
 def _meant(name: str, value: object) -> str | None:
     """The limit that a field looks like. Texts such as `"limit_reason": "cost"` are none."""
-    if name in _RIGHT_PATHS:
+    if name in _EXAMPLES:
         return name
     if name.lower() in Rate.__struct_fields__:
         return "rate"
