@@ -30,6 +30,7 @@ from restate_node.ingest.cluster import (
     reason_of,
 )
 from restate_node.runtime.tasks import task_group
+from restate_node.types.backoff import Backoff
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH, exceeded_limit
 from restate_node.wire.pb import ingestion_pb2 as pb
@@ -64,7 +65,7 @@ class Producer:
         self._window_bytes = FIRST_WINDOW_BYTES
         self._may_write = asyncio.Event()
         self._is_yielding = False
-        self._pause_s = PAUSE_S_MIN
+        self._failures = 0
         self._end = 0
         self.pending_bytes = 0
 
@@ -96,8 +97,8 @@ class Producer:
                 continue
             name = self._start.producer_id
             logger.warning("stream ended, retrying", producer=name, reason=failure)
-            await asyncio.sleep(self._pause_s)
-            self._pause_s = min(self._pause_s * 2, PAUSE_S_MAX)
+            await asyncio.sleep(Backoff(PAUSE_S_MIN, PAUSE_S_MAX).exact_pause_s(self._failures))
+            self._failures += 1
             channel = next(channels)
 
     async def _until_unsent(self) -> None:
@@ -180,7 +181,7 @@ class Producer:
     def _acknowledge(self, offset: int) -> None:
         while self._unacknowledged and self._unacknowledged[0].offset <= offset:
             self.pending_bytes -= self._unacknowledged.popleft().ByteSize()
-        self._pause_s = PAUSE_S_MIN
+        self._failures = 0
         self._report()
 
     def _report(self) -> None:

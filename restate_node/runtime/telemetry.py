@@ -75,12 +75,12 @@ def log_uncaught_exceptions() -> None:
     """Write uncaught exceptions to the log, instead of as bare text to standard error."""
     logger = structlog.get_logger("restate_node")
 
-    def log(error: BaseException | None) -> None:
+    def report(error: BaseException | None) -> None:
         logger.error("uncaught exception", exc_info=error)
 
-    sys.excepthook = lambda _, error, __: log(error)
-    sys.unraisablehook = lambda unraisable: log(unraisable.exc_value)
-    threading.excepthook = lambda thrown: log(thrown.exc_value)
+    sys.excepthook = lambda _, error, __: report(error)
+    sys.unraisablehook = lambda unraisable: report(unraisable.exc_value)
+    threading.excepthook = lambda thrown: report(thrown.exc_value)
 
 
 class _Output(structlog.PrintLogger):
