@@ -38,6 +38,7 @@ from restate_node.wire.frames import (
 )
 from restate_node.wire.rpc_catalog import encode, method_of
 from tests.fabric.fabric_world import CLUSTER, FabricHost, FabricWorld, address, members, node, tell
+from tests.waiting import until
 
 HEADER = LogletHeader(Status.OK, LogletOffset(1), LogletOffset(1), False)
 INFO = LogletInfo(HEADER, LogletOffset(0))
@@ -352,8 +353,7 @@ def test_large_answers_to_a_slow_peer(monkeypatch: pytest.MonkeyPatch) -> None:
             return asyncio.ensure_future(world.one.fabric.call(N2, question, Records))  # type: ignore[arg-type]
 
         calls = [begin() for _ in range(5)]
-        while len(replies) < 5:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: len(replies) >= 5)
         for reply in replies:
             reply(answer)
         ended = await asyncio.gather(*calls, return_exceptions=True)
@@ -361,8 +361,7 @@ def test_large_answers_to_a_slow_peer(monkeypatch: pytest.MonkeyPatch) -> None:
         assert answer in ended
         assert lost == {RpcCode.CONNECTION_LOST}
         alone = begin()
-        while len(replies) < 6:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: len(replies) >= 6)
         replies[-1](answer)
         assert await alone == answer
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -20,8 +19,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import DetailedRunMode
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.types.options.node import NodeOptions
-
-PATIENCE_S = 30.0
+from tests.waiting import until
 
 
 class NodeWorld:
@@ -58,7 +56,7 @@ class NodeWorld:
         return await self.loop.spawn(self._lives[name], work)
 
     async def ready(self, *names: str) -> None:
-        await self.until(
+        await until(
             lambda: all(name in self.nodes and self.nodes[name].ready.value for name in names)
         )
 
@@ -68,12 +66,6 @@ class NodeWorld:
         assert worker is not None
         modes = [status.detailed_mode for status in worker.statuses()]
         return modes.count(DetailedRunMode.LEADER)
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait in virtual time until the condition holds."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not condition():  # noqa: ASYNC110 - virtual time: looking is free
-                await asyncio.sleep(0.01)
 
     async def _live(self, name: str, life: Incarnation, options: NodeOptions) -> None:
         address = str(options.advertised_address)

@@ -9,6 +9,7 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.types.log.replication import ReplicationProperty
 from tests.node.node_world import NodeWorld, run
+from tests.waiting import until
 
 
 def test_the_reserved_file_is_given_back_and_made_again() -> None:
@@ -21,17 +22,17 @@ def test_the_reserved_file_is_given_back_and_made_again() -> None:
         disk = SimDisk(medium, world.loop.boot("node-1"))
         watch = DiskWatch(disk, SimClock(world.loop))
         watching = asyncio.create_task(watch.run())
-        await world.until(lambda: disk.exists(RESERVED_FILE))
+        await until(lambda: disk.exists(RESERVED_FILE))
         assert watch.no_room() is None
         reserved_bytes = medium.used_bytes
         medium.capacity_bytes = medium.used_bytes + 1
-        await world.until(lambda: not disk.exists(RESERVED_FILE))
+        await until(lambda: not disk.exists(RESERVED_FILE))
         assert "full" in (watch.no_room() or "")
         medium.capacity_bytes = 3 * reserved_bytes - 1
         await asyncio.sleep(10)
         assert not watch.has_room and not disk.exists(RESERVED_FILE)
         medium.capacity_bytes = 3 * reserved_bytes
-        await world.until(lambda: disk.exists(RESERVED_FILE))
+        await until(lambda: disk.exists(RESERVED_FILE))
         assert watch.has_room
         assert DiskWatch(disk, SimClock(world.loop)).has_room and not disk.exists(RESERVED_FILE)
         watching.cancel()
@@ -68,7 +69,7 @@ def test_a_node_survives_a_full_disk() -> None:
         await asyncio.sleep(30)
         assert not node.disk_watch.has_room and world.leads("node-1") < 2
         medium.capacity_bytes = None
-        await world.until(lambda: world.leads("node-1") == 2)
+        await until(lambda: world.leads("node-1") == 2)
         assert node.disk_watch.has_room and not world.causes and not world.errors
 
     run(scenario)
@@ -82,7 +83,7 @@ def test_a_node_starts_on_a_full_disk() -> None:
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1")
         await world.ready("node-1")
-        await world.until(lambda: world.leads("node-1") == 2)
+        await until(lambda: world.leads("node-1") == 2)
         world.kill("node-1")
         world.medium("node-1").capacity_bytes = 0
         world.start("node-1")
@@ -90,7 +91,7 @@ def test_a_node_starts_on_a_full_disk() -> None:
         assert not world.nodes["node-1"].ready.value and not world.causes and not world.errors
         world.medium("node-1").capacity_bytes = None
         await world.ready("node-1")
-        await world.until(lambda: world.leads("node-1") == 2)
+        await until(lambda: world.leads("node-1") == 2)
 
     run(scenario)
 
@@ -103,11 +104,11 @@ def test_others_lead_while_a_disk_is_full() -> None:
         for name in names:
             world.start(name, default_replication=ReplicationProperty.of_nodes(2))
         await world.ready(*names)
-        await world.until(lambda: sum(map(world.leads, names)) == 2)
+        await until(lambda: sum(map(world.leads, names)) == 2)
         full = max(names, key=world.leads)
         world.medium(full).capacity_bytes = 0
         others = [name for name in names if name != full]
-        await world.until(lambda: sum(map(world.leads, others)) == 2 and not world.leads(full))
+        await until(lambda: sum(map(world.leads, others)) == 2 and not world.leads(full))
         assert not world.causes and not world.errors
 
     run(scenario)

@@ -24,6 +24,7 @@ from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
 from tests.node.node_world import NodeWorld, run
+from tests.waiting import until
 
 P0 = PartitionId(0)
 KEYS = {f"k{number}" for number in range(20)}
@@ -54,7 +55,7 @@ async def write_key(world: NodeWorld, key: str) -> int:
 
 
 async def write_keys(world: NodeWorld) -> None:
-    await world.until(lambda: any(map(world.leads, world.nodes)))
+    await until(lambda: any(map(world.leads, world.nodes)))
     for key in sorted(KEYS):
         await write_key(world, key)
 
@@ -114,8 +115,8 @@ def test_a_node_that_has_trimmed_its_log_grows() -> None:
         await trimmed(world)
         await start(world, 2, 3)
         await configure(world, partitions=3, logs=2)
-        await world.until(lambda: all(has_all_keys(world, name) for name in world.nodes))
-        await world.until(lambda: not leftovers(world))
+        await until(lambda: all(has_all_keys(world, name) for name in world.nodes))
+        await until(lambda: not leftovers(world))
         assert [status(world, name).transfer for name in world.nodes] == [None] * 3
 
     run(scenario)
@@ -132,10 +133,10 @@ def test_a_transfer_survives_the_death_of_either_side(victim: str, monkeypatch) 
         await trimmed(world)
         await start(world, 2)
         await configure(world, partitions=2, logs=1)
-        await world.until(lambda: is_receiving(world, "node-2"))
+        await until(lambda: is_receiving(world, "node-2"))
         world.kill(victim)
         await start(world, int(victim[-1]))
-        await world.until(lambda: has_all_keys(world, "node-2") and not leftovers(world))
+        await until(lambda: has_all_keys(world, "node-2") and not leftovers(world))
 
     run(scenario)
 
@@ -156,7 +157,7 @@ def test_a_changed_piece_is_not_taken(monkeypatch) -> None:
         await trimmed(world)
         await start(world, 2)
         await configure(world, partitions=2, logs=1)
-        await world.until(lambda: has_all_keys(world, "node-2"))
+        await until(lambda: has_all_keys(world, "node-2"))
 
     with structlog.testing.capture_logs() as lines:
         run(scenario)
@@ -212,7 +213,7 @@ def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None
         else:
             world.kill("node-2")
             await start(world, 2, copies=3)
-        await world.until(lambda: has_all_keys(world, "node-2") and not leftovers(world))
+        await until(lambda: has_all_keys(world, "node-2") and not leftovers(world))
         assert status(world, "node-2").problem is None
 
     run(scenario)
@@ -251,7 +252,7 @@ def test_a_record_that_cannot_be_applied_is_named(monkeypatch) -> None:
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)
-        await world.until(lambda: world.leads("node-1") == 1)
+        await until(lambda: world.leads("node-1") == 1)
         monkeypatch.setattr(replay, "apply", broken)
         lsn = await write_key(world, "k")
         await asyncio.sleep(5)

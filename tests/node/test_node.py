@@ -26,6 +26,7 @@ from restate_node.types.options.worker import WorkerOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from tests.node.node_world import NodeWorld, run
+from tests.waiting import until
 
 
 def test_single_node_founds_a_cluster_and_leads_all_of_it() -> None:
@@ -34,13 +35,13 @@ def test_single_node_founds_a_cluster_and_leads_all_of_it() -> None:
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1")
         await world.ready("node-1")
-        await world.until(lambda: world.leads("node-1") == 2)
+        await until(lambda: world.leads("node-1") == 2)
         node = world.nodes["node-1"]
         member = node.cache.nodes.value.node(PlainNodeId(1))
         assert node.cache.me == GenerationalNodeId(PlainNodeId(1), 2)
         assert member is not None
         assert member.storage_state is StorageState.READ_WRITE
-        await world.until(lambda: _worker_state(world) is WorkerState.ACTIVE)
+        await until(lambda: _worker_state(world) is WorkerState.ACTIVE)
 
     run(scenario)
 
@@ -72,7 +73,7 @@ def test_new_metadata_servers_join_by_themselves() -> None:
         for name in ("node-1", "node-2", "node-3"):
             world.start(name)
         await world.ready("node-1", "node-2", "node-3")
-        await world.until(lambda: _members(world) == 3)
+        await until(lambda: _members(world) == 3)
 
     run(scenario)
 
@@ -92,7 +93,7 @@ def test_killed_node_comes_back_in_its_next_life() -> None:
         world.start("node-1")
         await world.ready("node-1")
         assert world.nodes["node-1"].cache.me == GenerationalNodeId(PlainNodeId(1), 3)
-        await world.until(lambda: world.leads("node-1") == 2)
+        await until(lambda: world.leads("node-1") == 2)
 
     run(scenario)
 
@@ -122,7 +123,7 @@ def test_the_data_directory_tells_the_format_of_the_cluster(
         node = world.nodes["node-1"]
         await node.client.update(NODES_CONFIGURATION_KEY, upgraded)
         await node.sync.refresh()
-        await world.until(lambda: marked() == HIGHEST_FORMAT)
+        await until(lambda: marked() == HIGHEST_FORMAT)
 
     run(scenario)
 
@@ -135,7 +136,7 @@ def test_orderly_stop_says_why_and_ends_soon() -> None:
         await world.ready("node-1")
         asked_at = world.loop.time()
         world.nodes["node-1"].tasks.request_shutdown("a test")
-        await world.until(lambda: "node-1" in world.causes)
+        await until(lambda: "node-1" in world.causes)
         assert world.causes["node-1"].error is None
         assert world.loop.time() - asked_at < 5
         assert len(world.nodes["node-1"].tasks) == 0
@@ -155,7 +156,7 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
         rows = world.medium("node-1").stores[LOG_STORE].families[METADATA]
         rows.put(b"storage-marker", encode_marker(StorageMarker(PlainNodeId(1), "", format=9)))
         world.start("node-1")
-        await world.until(lambda: "node-1" in world.causes)
+        await until(lambda: "node-1" in world.causes)
         error = world.causes["node-1"].error
         assert isinstance(error, NewerFormat)
         assert str(error).startswith("the log store of this node has format 9, written by a newer")
@@ -195,9 +196,9 @@ def test_lost_records_are_noticed_and_stop_the_node(lose: Callable[[SimMedium], 
         for _ in range(2):
             lose(world.medium("node-2"))
             world.start("node-2", roles=(Role.LOG_SERVER,))
-            await world.until(lambda: "node-2" in world.causes)
+            await until(lambda: "node-2" in world.causes)
             assert line in world.causes["node-2"].reason
-            await world.until(lambda: _state_of_two(world) is StorageState.DATA_LOSS)
+            await until(lambda: _state_of_two(world) is StorageState.DATA_LOSS)
             world.kill("node-2")
 
     run(scenario)
@@ -219,7 +220,7 @@ def test_a_metadata_server_that_lost_synced_entries_does_not_vote() -> None:
         world.medium("node-1").stores[METADATA_STORE].damage(1)
         for _ in range(2):
             world.start("node-1")
-            await world.until(lambda: "node-1" in world.causes)
+            await until(lambda: "node-1" in world.causes)
             assert (
                 "must not vote: if the metadata cluster has other members"
                 in world.causes["node-1"].reason
@@ -237,7 +238,7 @@ def test_data_of_another_cluster_is_refused_before_anything_else() -> None:
         await world.ready("node-1")
         world.kill("node-1")
         world.start("node-1", cluster_name="other")
-        await world.until(lambda: "node-1" in world.errors)
+        await until(lambda: "node-1" in world.errors)
         assert isinstance(world.errors["node-1"], MarkerError)
         assert "cluster-name" in str(world.errors["node-1"])
 
@@ -257,7 +258,7 @@ def test_reborn_cluster_of_the_same_name_is_refused() -> None:
         world.start("node-1")
         await world.ready("node-1")
         world.start("node-2", roles=(Role.LOG_SERVER,))
-        await world.until(lambda: "node-2" in world.causes)
+        await until(lambda: "node-2" in world.causes)
         assert "fingerprint mismatch" in world.causes["node-2"].reason
 
     run(scenario)

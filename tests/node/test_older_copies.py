@@ -20,6 +20,7 @@ from restate_node.types.options.log_server import LogServerOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from tests.node.node_world import NodeWorld, run
+from tests.waiting import until
 
 ALL = ("node-1", "node-2", "node-3")
 FIRST = PlainNodeId(1)
@@ -35,10 +36,8 @@ async def start(world: NodeWorld, *names: str) -> None:
     for name in names:
         world.start(name)
     await world.ready(*names)
-    await world.until(lambda: all(votes(world, name) for name in names))
-    await world.until(
-        lambda: len({node.cache.nodes.value.version for node in world.nodes.values()}) == 1
-    )
+    await until(lambda: all(votes(world, name) for name in names))
+    await until(lambda: len({node.cache.nodes.value.version for node in world.nodes.values()}) == 1)
 
 
 async def copy_and_restart(world: NodeWorld) -> MediumCopy:
@@ -49,7 +48,7 @@ async def copy_and_restart(world: NodeWorld) -> MediumCopy:
 
 
 async def error_of(world: NodeWorld, name: str) -> str:
-    await world.until(lambda: name in world.causes)
+    await until(lambda: name in world.causes)
     return str(world.causes[name].error)
 
 
@@ -85,7 +84,7 @@ def test_an_older_copy_forms_no_majority_with_a_node_that_was_away(seed: int) ->
         world.start("node-2")
         assert LOST in await error_of(world, "node-1")
         await world.ready("node-2", "node-3")
-        await world.until(lambda: storage_state(world) is StorageState.DATA_LOSS)
+        await until(lambda: storage_state(world) is StorageState.DATA_LOSS)
 
     run(scenario, seed)
 

@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.runtime.tasks import TaskKind
 from tests.node.node_world import NodeWorld, run
+from tests.waiting import until
 
 
 def test_a_node_without_a_cluster_gives_up() -> None:
@@ -17,7 +18,7 @@ def test_a_node_without_a_cluster_gives_up() -> None:
     async def scenario(world: NodeWorld) -> None:
         started = world.loop.time()
         world.start("node-2", initialization_timeout_ms=7000)
-        await world.until(lambda: "node-2" in world.causes)
+        await until(lambda: "node-2" in world.causes)
         assert "initialization-timeout" in str(world.causes["node-2"].error)
         assert 7 <= world.loop.time() - started < 8
 
@@ -33,7 +34,7 @@ def test_a_node_leads_until_its_requests_have_ended(error: Exception | None) -> 
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1")
         await world.ready("node-1")
-        await world.until(lambda: world.leads("node-1") > 0)
+        await until(lambda: world.leads("node-1") > 0)
         node, was_alive = world.nodes["node-1"], []
 
         async def port() -> None:
@@ -45,7 +46,7 @@ def test_a_node_leads_until_its_requests_have_ended(error: Exception | None) -> 
         node.tasks.spawn(TaskKind.INGRESS, "port", port())
         await asyncio.sleep(1)
         node.tasks.request_shutdown("a test", error)
-        await world.until(lambda: "node-1" in world.causes)
+        await until(lambda: "node-1" in world.causes)
         assert was_alive == [error is None]
 
     run(scenario)
@@ -67,7 +68,7 @@ def test_a_stop_abandons_what_does_not_end() -> None:
         await asyncio.sleep(1)
         asked_at = world.loop.time()
         node.tasks.request_shutdown("a test")
-        await world.until(lambda: "node-1" in world.causes)
+        await until(lambda: "node-1" in world.causes)
         assert 9 <= world.loop.time() - asked_at < 12
 
     run(scenario)

@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.testing import Cluster
 from tests.testing.applications import Seen, app, counter, greeter
+from tests.waiting import until
 
 
 @pytest.mark.restate(nodes=3, seeds=range(5))
@@ -17,8 +18,7 @@ async def test_the_leader_is_killed_in_mid_handler(restate: Cluster) -> None:
     seen = Seen()
     await restate.register(app(counter(seen)))
     running = asyncio.ensure_future(restate.call("Counter/ann/add", 5))
-    while not seen.events:  # noqa: ASYNC110 - virtual time: looking is free
-        await asyncio.sleep(0.001)
+    await until(lambda: seen.events)
     leader = restate.leader("ann")
     restate.kill(leader)
     assert leader not in restate.running
@@ -65,8 +65,7 @@ async def test_a_service_crashes(restate: Cluster) -> None:
         assert not service.is_up
         await asyncio.sleep(5)
     assert seen.events == []
-    while not seen.events:  # noqa: ASYNC110 - virtual time: looking is free
-        await asyncio.sleep(0.01)
+    await until(lambda: seen.events)
     await asyncio.sleep(0.1)
     service.crash()
     await asyncio.sleep(3600)

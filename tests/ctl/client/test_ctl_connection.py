@@ -26,6 +26,7 @@ from restate_node.wire.pb import common_pb2
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, GetResponse
 from restate_node.wire.pb.methods import MetadataProxySvc, NodeCtlSvc
 from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
+from tests.waiting import until
 
 QUICK = Timeouts(connect_ms=150, request_ms=2_000)
 PATIENT = Timeouts(connect_ms=30_000)
@@ -116,8 +117,7 @@ async def test_a_node_that_has_just_started_is_asked_again() -> None:
     async with FakeNode(1) as node, cluster(node.address, timeouts=PATIENT) as found:
         node.ident.age_s = 0
         asked = asyncio.create_task(found.nodes_configuration())
-        while not node.calls["GetIdent"]:  # noqa: ASYNC110 - the server has threads of its own
-            await asyncio.sleep(0.01)
+        await until(lambda: node.calls["GetIdent"])
         node.knows(members(3, node.address))
         assert (await asked).version == 3
 

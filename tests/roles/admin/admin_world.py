@@ -202,11 +202,3 @@ class World:
 
     def kill(self, node: int) -> None:
         self.loop.kill(self.hosts.pop(node).incarnation)
-
-    async def eventually(self, condition: Callable[[], bool], within_s: float) -> float:
-        """How long it took, in virtual seconds; fails when it takes longer."""
-        started = self.loop.time()
-        while not condition():
-            assert self.loop.time() - started < within_s, "it did not happen in time"
-            await asyncio.sleep(0.01)
-        return self.loop.time() - started

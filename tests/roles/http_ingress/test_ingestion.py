@@ -20,6 +20,7 @@ from restate_node.types.messages.grpc_status import StatusCode
 from restate_node.types.metrics import INGESTION_BACKLOG, INGESTION_DUPLICATES
 from restate_node.wire.ingestion import LAST_RECORDS_PATH, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
+from tests.waiting import until
 
 KEYS = "abc"
 lists = sdk.VirtualObject("List")
@@ -89,12 +90,6 @@ def record(offset: int, **fields: Any) -> bytes:
         target = {"service": "List", "handler": "append", "key": KEYS[offset % 4]}
     call = {"offset": offset, "payload": b"%d" % offset, **target, **fields}
     return frame(pb.IngestionRequest(invocation=call))
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(100):
-        while not condition():  # noqa: ASYNC110 - virtual time: looking is free
-            await asyncio.sleep(0.01)
 
 
 async def check_once_and_in_order(cluster: Cluster, count: int) -> None:
@@ -285,10 +280,10 @@ async def test_memory_is_counted_and_returned(
     """Goal: no stream keeps memory. How: a large record, then each end within a second one."""
     stream, large = Stream(restate), b"1" + b" " * 200_000
     stream.send([0], payload=large)
-    await until(lambda: stream.committed == 0 and not stream.node.memory.taken_bytes)
+    await until(lambda: stream.committed == 0 and not stream.node.memory.taken_bytes, within_s=100)
     stream.write(record(1, payload=large)[:-1])
-    await until(lambda: stream.node.memory.taken_bytes > len(large))
+    await until(lambda: stream.node.memory.taken_bytes > len(large), within_s=100)
     end(stream)
-    await until(lambda: stream.task.done() and not stream.node.memory.taken_bytes)
+    await until(lambda: stream.task.done() and not stream.node.memory.taken_bytes, within_s=100)
     assert (stream.task.result(), stream.status) == (None, status)
     assert text in stream.responses[-1].error.message

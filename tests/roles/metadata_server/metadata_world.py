@@ -33,6 +33,7 @@ from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.storage_codec import encode_shape
+from tests.waiting import until
 
 T = TypeVar("T")
 
@@ -238,7 +239,7 @@ class World:
         for host in hosts[1:]:
             await self.boot(host, (host, hosts[0]))
             await self.join(host)
-        await self.until(lambda: all(self.is_settled_member(host) for host in hosts))
+        await until(lambda: all(self.is_settled_member(host) for host in hosts))
 
     async def restart(self, host: str, addresses: tuple[str, ...]) -> Machine:
         """Start a new process on the same disk. It joins in the background."""
@@ -262,10 +263,3 @@ class World:
         assert leader.server is not None
         node = leader.server.stored_nodes().by_name(host)
         return node is not None and node.metadata_server_state is MetadataServerState.MEMBER
-
-    async def until(self, condition: Any, seconds: float = 30.0) -> None:
-        """Wait in simulated time; fails when the time is over."""
-        deadline = self.loop.time() + seconds
-        while not condition():
-            assert self.loop.time() < deadline, "the condition never held"
-            await asyncio.sleep(0.02)

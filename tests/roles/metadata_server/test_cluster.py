@@ -23,6 +23,7 @@ from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import encode_schema
 from tests.roles.metadata_server.metadata_world import World, address, value
+from tests.waiting import until
 
 HOSTS = ("n1", "n2", "n3")
 
@@ -39,7 +40,7 @@ def test_provision_and_join_make_three_members() -> None:
         await world.run(n1, n1.client.put("key", value(1, "one"), DoesNotExist()))
         assert await world.run(n3, n3.client.get("key")) == value(1, "one")
         assert await world.run(n3, n3.client.get_version("key")) == 1
-        await world.until(lambda: n3.cache.nodes.value.version == n1.cache.nodes.value.version)
+        await until(lambda: n3.cache.nodes.value.version == n1.cache.nodes.value.version)
         states = {node.metadata_server_state for node in n3.cache.nodes.value.members()}
         assert states == {MetadataServerState.MEMBER}
         assert n1.server is not None
@@ -119,7 +120,7 @@ def test_all_restart_from_disk(death: Death) -> None:
             await world.boot(host, (host,))
         n2 = world.machines["n2"]
         began_s = loop.time()
-        await world.until(lambda: world.leader() is not None)
+        await until(lambda: world.leader() is not None)
         assert loop.time() - began_s < 0.6, "they do not wait for the election timeout of 1 s"
         assert await world.run(n2, n2.client.get("key")) == value(1, "kept")
 
@@ -150,7 +151,7 @@ def test_without_a_majority_everything_fails_with_a_reason_and_recovers() -> Non
             for host in HOSTS:
                 assert address(host) in str(raised.value)
         await world.restart(followers[0], (leader.host,))
-        await world.until(lambda: world.leader() is not None)
+        await until(lambda: world.leader() is not None)
         await world.run(leader, leader.client.put("other", value(1), DoesNotExist()))
         assert await world.run(leader, leader.client.get("other")) == value(1)
 
@@ -173,7 +174,7 @@ def test_remove_and_add_again() -> None:
         order = RemoveFromMetadataCluster(other.cache.me.id)
         reply = await world.run(leader, leader.server.remove(order))
         assert reply.verdict is MembershipVerdict.DONE
-        await world.until(lambda: other.phase is MetadataServerPhase.STANDBY)
+        await until(lambda: other.phase is MetadataServerPhase.STANDBY)
         await asyncio.sleep(5)
         assert other.phase is MetadataServerPhase.STANDBY
         assert _state(leader, host) is MetadataServerState.STANDBY
@@ -182,7 +183,7 @@ def test_remove_and_add_again() -> None:
         assert again.reason == f"node 'N{other.cache.me.id}' is not a member"
         joined = await world.run(other, other.server.join_now())
         assert joined.verdict is MembershipVerdict.DONE
-        await world.until(lambda: world.is_settled_member(host))
+        await until(lambda: world.is_settled_member(host))
         twice = await world.run(other, other.server.join_now())
         assert twice.verdict is MembershipVerdict.ALREADY_MEMBER
 
@@ -202,13 +203,13 @@ def test_the_leader_removes_itself_and_the_last_member_stays() -> None:
         other = next(one for one in world.machines.values() if one is not leader)
         order = RemoveFromMetadataCluster(leader.cache.me.id)
         await world.run(leader, leader.server.remove(order))
-        await world.until(lambda: other.leads and len(other.server.status().members) == 1)
+        await until(lambda: other.leads and len(other.server.status().members) == 1)
         assert other.server is not None and other.cache.me is not None
         last = RemoveFromMetadataCluster(other.cache.me.id)
         reply = await world.run(other, other.server.remove(last))
         assert reply.verdict is MembershipVerdict.REFUSED
         assert reply.reason == "cannot remove the only member"
-        await world.until(lambda: _state(other, leader.host) is MetadataServerState.STANDBY)
+        await until(lambda: _state(other, leader.host) is MetadataServerState.STANDBY)
         assert await world.run(leader, leader.client.get("nodes_config")) is not None
 
     simulate(5, main)
@@ -229,17 +230,17 @@ def test_a_member_that_was_removed_while_it_was_down_retires() -> None:
         assert gone is not None
         world.kill(host)
         await world.run(leader, leader.server.remove(RemoveFromMetadataCluster(gone.id)))
-        await world.until(lambda: _state(leader, host) is MetadataServerState.STANDBY)
+        await until(lambda: _state(leader, host) is MetadataServerState.STANDBY)
         back = await world.restart(host, (leader.host,))
-        await world.until(lambda: back.cache.me is not None)
-        await world.until(lambda: back.phase is MetadataServerPhase.STANDBY)
+        await until(lambda: back.cache.me is not None)
+        await until(lambda: back.phase is MetadataServerPhase.STANDBY)
         term = leader.server.status().term
         await asyncio.sleep(5)
         assert back.phase is MetadataServerPhase.STANDBY
         assert leader.leads and leader.server.status().term == term
         assert back.server is not None
         await world.run(back, back.server.join_now())
-        await world.until(lambda: world.is_settled_member(host))
+        await until(lambda: world.is_settled_member(host))
 
     simulate(6, main)
 
@@ -260,7 +261,7 @@ def test_a_lost_disk_is_not_taken_for_the_member() -> None:
         world.kill(host)
         world.medium(host).wipe()
         back = await world.restart(host, (leader.host,))
-        await world.until(lambda: back.server is not None and back.server.replica is not None)
+        await until(lambda: back.server is not None and back.server.replica is not None)
         assert back.server is not None
         refused = await world.run(back, back.server.join_now())
         assert refused.verdict is MembershipVerdict.FORBIDDEN
@@ -268,10 +269,10 @@ def test_a_lost_disk_is_not_taken_for_the_member() -> None:
         await asyncio.sleep(3)
         assert back.phase is MetadataServerPhase.STANDBY
         await world.run(leader, leader.server.remove(RemoveFromMetadataCluster(gone.id)))
-        await world.until(lambda: _state(leader, host) is MetadataServerState.STANDBY)
+        await until(lambda: _state(leader, host) is MetadataServerState.STANDBY)
         joined = await world.run(back, back.server.join_now())
         assert joined.verdict is MembershipVerdict.DONE
-        await world.until(lambda: world.is_settled_member(host))
+        await until(lambda: world.is_settled_member(host))
 
     simulate(7, main)
 
@@ -291,8 +292,8 @@ def test_large_entries_do_not_pile_up() -> None:
             await world.run(leader, leader.client.put("schema", value(version, text), expected))
         for server in (world.machines[host].server for host in HOSTS):
             assert server is not None and server.replica is not None
-            await world.until(lambda kv=server.replica.kv: kv.get("schema") == value(30, text))
-            await world.until(lambda one=server: entries(one) * len(text) <= LOG_BYTES_MAX)
+            await until(lambda kv=server.replica.kv: kv.get("schema") == value(30, text))
+            await until(lambda one=server: entries(one) * len(text) <= LOG_BYTES_MAX)
 
     def entries(server) -> int:
         return server.status().last_index - server.status().first_index
@@ -313,7 +314,7 @@ def test_the_last_of_several_large_schemas_reaches_each_cache() -> None:
         world.kill("n3")
         await world.restart("n3", ("n1",))
         for machine in world.machines.values():
-            await world.until(lambda one=machine: one.cache.schema.value.origin == blob)
+            await until(lambda one=machine: one.cache.schema.value.origin == blob)
 
     simulate(2, main)
 
@@ -340,7 +341,7 @@ def test_a_snapshot_arrives_while_a_follower_wants_to_trim() -> None:
         for number in range(400):
             put = leader.client.put(f"key{number}", value(1, "x"), DoesNotExist())
             await world.run(leader, put)
-        await world.until(lambda: replica.kv.get("key399") is not None)
+        await until(lambda: replica.kv.get("key399") is not None)
 
     simulate(1, main)
 
@@ -368,7 +369,7 @@ def test_a_follower_far_behind_gets_a_snapshot() -> None:
         assert back.server is not None
         replica = back.server.replica
         assert replica is not None
-        await world.until(lambda: replica.kv.get("key99") is not None)
+        await until(lambda: replica.kv.get("key99") is not None)
         assert all(replica.kv.get(f"key{number}") == value(1, text) for number in range(100))
         world.kill(host)
         again = await world.boot(host, (leader.host,))
@@ -393,7 +394,7 @@ def test_a_value_larger_than_an_envelope_reaches_all() -> None:
             assert server is not None and server.replica is not None
             return server.replica.kv.get("key") == large
 
-        await world.until(lambda: all(has_it(host) for host in HOSTS))
+        await until(lambda: all(has_it(host) for host in HOSTS))
 
     simulate(12, main)
 

@@ -25,6 +25,7 @@ from tests.roles.metadata_server.metadata_world import (
     blob,
     first_nodes,
 )
+from tests.waiting import until
 
 PREFIX = f"[{address('n1')}] "
 NONE = metadata_pb2.Precondition(kind=metadata_pb2.NONE)
@@ -269,7 +270,7 @@ def test_a_follower_and_a_standby_send_tools_elsewhere() -> None:
             assert other.server is not None
             return other.server.phase.value == "standby"
 
-        await world.until(is_standby)
+        await until(is_standby)
         response = await world.run(other, handlers.status(Empty()))
         assert response.status == common_pb2.MS_STANDBY
         await _read_is_unavailable(world, other, "Not being part of the metadata store cluster.")

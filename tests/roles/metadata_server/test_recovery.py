@@ -30,6 +30,7 @@ from restate_node.wire.metadata_keys import LOGS_KEY, epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
 from restate_node.wire.pb import operator_pb2 as operator
 from tests.roles.metadata_server.metadata_world import Machine, World, value
+from tests.waiting import until
 
 HOSTS = ("n1", "n2", "n3")
 P0 = PartitionId(0)
@@ -51,10 +52,10 @@ async def bereaved(world: World) -> Machine:
     server = n2.server
     assert server is not None and server.replica is not None
     replica = server.replica
-    await world.until(lambda: replica.kv.version(LOGS_KEY) == 1)
+    await until(lambda: replica.kv.version(LOGS_KEY) == 1)
     world.kill("n1", Death.POWER_LOST)
     world.kill("n3", Death.POWER_LOST)
-    await world.until(lambda: replica.leader is None)
+    await until(lambda: replica.leader is None)
     return n2
 
 
@@ -63,7 +64,7 @@ async def recover(
 ) -> RecoveryPlan:
     assert machine.server is not None
     plan = await world.run(machine, machine.server.recover(copies or {}))
-    await world.until(lambda: machine.cache.nodes.value.version > VERSION_STRIDE)
+    await until(lambda: machine.cache.nodes.value.version > VERSION_STRIDE)
     return plan
 
 
@@ -97,7 +98,7 @@ def test_the_survivor_goes_on_with_what_it_has() -> None:
         await world.run(n2, n2.client.put("key", value(2), MatchesVersion(Version(1))))
         world.kill("n2", Death.POWER_LOST)
         n2 = await world.boot("n2")
-        await world.until(lambda: n2.leads)
+        await until(lambda: n2.leads)
         assert await world.run(n2, n2.client.get("key")) == value(2)
 
     simulate(1, main)
@@ -121,7 +122,7 @@ def test_a_crash_leaves_one_group_or_the_other(seed: int) -> None:
         assert members in ({1, 2, 3}, {2})
         if members == {1, 2, 3}:
             await recover(world, n2)
-        await world.until(lambda: n2.leads)
+        await until(lambda: n2.leads)
         logs = await world.run(n2, n2.client.get(LOGS_KEY))
         assert logs is not None and logs.version == 1 + VERSION_STRIDE
 
@@ -174,8 +175,8 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
         with structlog.testing.capture_logs() as lines:
             n1 = await world.restart("n1", ("n1", "n2", "n3"))
             n3 = await world.restart("n3", ("n1", "n2", "n3"))
-            await world.until(lambda: fenced(n1) or is_retired(n1))
-            await world.until(lambda: fenced(n3) or is_retired(n3))
+            await until(lambda: fenced(n1) or is_retired(n1))
+            await until(lambda: fenced(n3) or is_retired(n3))
             assert await world.run(n1, n1.client.get("key")) == value(2)
         said = [line["reason"] for line in lines if line["log_level"] == "error"]
         assert len(said) == fenced(n1) + fenced(n3)
@@ -195,11 +196,11 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
         world.wipe("n1")
         n1 = await world.boot("n1", ("n2",), knows_cluster=True)
         await world.join("n1")
-        await world.until(lambda: n1.server is not None and n1.server.replica is not None)
+        await until(lambda: n1.server is not None and n1.server.replica is not None)
         assert n1.server is not None
         reply = await world.run(n1, n1.server.join_now())
         assert reply.verdict is MembershipVerdict.DONE, reply
-        await world.until(lambda: n1.phase is MetadataServerPhase.MEMBER)
+        await until(lambda: n1.phase is MetadataServerPhase.MEMBER)
         await world.run(n1, n1.client.put("key", value(3), MatchesVersion(Version(2))))
 
     simulate(seed, main)
@@ -218,13 +219,13 @@ def test_the_old_majority_gives_up_without_meeting_the_survivor() -> None:
         world.network.partition([("n1", "n3"), ("n2",)])
         n1 = await world.boot("n1")
         n3 = await world.boot("n3")
-        await world.until(lambda: n1.leads or n3.leads)
+        await until(lambda: n1.leads or n3.leads)
         leader = n1 if n1.leads else n3
         loop.call_soon(
             lambda: leader.cache.install_blob(MetadataKind.NODES_CONFIGURATION, news),
             context=leader.incarnation.context.copy(),
         )
-        await world.until(lambda: fenced(leader))
+        await until(lambda: fenced(leader))
         assert leader.phase is MetadataServerPhase.STANDBY
         assert leader.server is not None and leader.server.replica is None
 
@@ -243,9 +244,9 @@ def test_an_ordinary_leader_never_gives_up() -> None:
             assert leader is not None
             await world.join(leader.host)
             world.kill(leader.host, Death.POWER_LOST)
-            await world.until(lambda: world.leader() is not None)
+            await until(lambda: world.leader() is not None)
             await world.restart(leader.host, HOSTS)
-            await world.until(lambda host=leader.host: world.is_settled_member(host), 60)
+            await until(lambda host=leader.host: world.is_settled_member(host), 60)
             assert not any(fenced(machine) for machine in world.machines.values())
 
     simulate(3, main)
@@ -304,7 +305,7 @@ def test_a_forced_recovery_ends_a_group_that_is_alive() -> None:
         reported = await world.run(one, handlers.recover(order))
         assert reported.done and {row.key for row in reported.keys} == {"nodes_config"}
         others = [machine for machine in world.machines.values() if machine is not one]
-        await world.until(lambda: all(fenced(m) or is_retired(m) for m in others))
+        await until(lambda: all(fenced(m) or is_retired(m) for m in others))
         assert fenced(leader)
         await world.run(one, one.client.put("key", value(1), DoesNotExist()))
         for machine in others:
@@ -333,7 +334,7 @@ def test_of_two_survivors_the_one_with_more_is_named() -> None:
         other = world.machines[ahead].server
         assert other is not None and other.replica is not None
         replica = other.replica
-        await world.until(lambda: replica.kv.version("key") == 3)
+        await until(lambda: replica.kv.version("key") == 3)
         for host in hosts:
             if host not in (behind, ahead):
                 world.kill(host, Death.POWER_LOST)

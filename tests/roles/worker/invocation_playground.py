@@ -30,6 +30,7 @@ from restate_node.types.messages.invocations import (
 from restate_node.types.options.retry import InvocationRetryOptions
 from restate_node.types.partition_keys import partition_key_of_key
 from tests.roles.worker.worker_world import P0, Worker, World
+from tests.waiting import until
 
 URI = "http://service:9080"
 DAY_MS = 24 * 60 * 60 * 1000
@@ -127,4 +128,4 @@ async def becomes(worker: Worker, invocation: RawInvocationId, wanted: str) -> N
     async def is_so() -> bool:
         return await status(worker, invocation) == wanted
 
-    await worker.world.until(is_so)
+    await until(is_so, within_s=60)

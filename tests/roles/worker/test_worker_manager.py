@@ -21,6 +21,7 @@ from restate_node.types.partitions import PartitionTable
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metadata_key
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from tests.roles.worker.worker_world import P0, World, run
+from tests.waiting import until
 
 P1 = PartitionId(1)
 
@@ -49,7 +50,7 @@ def test_a_replica_that_is_moved_away_stops_and_may_return() -> None:
         async def stopped() -> bool:
             return await one.status() is None and not one.manager.stores()
 
-        await world.until(stopped)
+        await until(stopped)
         assert one.events[-1] == "follower 0"
         world.place(1, 2)
         await world.order(two)

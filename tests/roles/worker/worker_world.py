@@ -80,10 +80,10 @@ from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY, epoch_metad
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
 from restate_node.wire.wal import decode_record, format_of_record
+from tests.waiting import until
 
 P0 = PartitionId(0)
 PARTITION = Partition(P0, LogId(0), KeyRange(0, (1 << 64) - 1))
-PATIENCE_S = 60.0
 """Virtual seconds after which a test gives up."""
 
 
@@ -518,12 +518,6 @@ class World:
         for worker in to or self.workers:
             assert await worker.ask(request) == ControlAccepted()
 
-    async def until(self, condition: Callable[[], Awaitable[bool]]) -> None:
-        """Wait in virtual time."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not await condition():  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
-
     async def elect(
         self, worker: Worker, partition: PartitionId = P0, *, to: Sequence[Worker] = ()
     ) -> None:
@@ -534,7 +528,7 @@ class World:
             status = await worker.status(partition)
             return status is not None and status.detailed_mode.name == "LEADER"
 
-        await self.until(leads)
+        await until(leads)
 
     async def caught_up(self, *workers: Worker) -> None:
         """Wait until these have applied the whole log of partition 0, and know that."""
@@ -548,7 +542,7 @@ class World:
                 for status in statuses
             )
 
-        await self.until(done)
+        await until(done)
 
     def expected_hash(self) -> str:
         """The hash of a replica that applied the log one by one and was never disturbed."""

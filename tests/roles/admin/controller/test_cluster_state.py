@@ -32,6 +32,7 @@ from restate_node.types.messages.processors import (
 )
 from restate_node.types.metadata import MetadataVersions
 from tests.roles.admin.admin_world import HandLiveness, Host, World, life
+from tests.waiting import until
 
 LEADING = ProcessorStatus(
     PartitionId(0),
@@ -101,12 +102,12 @@ def test_news_do_not_wait_for_the_heartbeat() -> None:
 
         refreshed = made.state.value.refreshed_at
         liveness.leaders.set({PartitionId(0): Leadership(PartitionId(0), LeaderEpoch(1), life(2))})
-        await world.eventually(lambda: made.state.value.refreshed_at > refreshed, 0.2)
+        await until(lambda: made.state.value.refreshed_at > refreshed, 0.2)
 
         world.kill(2)
         liveness.set(life(2), Believed.DEAD)
         dead = PlainNodeId(2)
-        await world.eventually(lambda: isinstance(made.state.value.nodes[dead], DeadNode), 0.2)
+        await until(lambda: isinstance(made.state.value.nodes[dead], DeadNode), 0.2)
         assert made.state.value.nodes[dead].last_seen_ms is not None
 
     simulate(2, scenario)
@@ -168,7 +169,7 @@ def test_silent_node_does_not_hold_back_the_others() -> None:
         answering(first, LEADING)
         second.fabric.router.on(GetNodeState, lambda _, request, reply: None)
         made = collector(world, first, HandLiveness(life(1), life(2)))
-        await world.eventually(lambda: PlainNodeId(1) in made.state.value.nodes, 0.2)
+        await until(lambda: PlainNodeId(1) in made.state.value.nodes, 0.2)
         state = await made.settled()
         assert isinstance(state.nodes[PlainNodeId(2)], DeadNode)
 

@@ -28,6 +28,7 @@ from restate_node.types.partitions import LeadershipPolicy, NodeAffinity
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
 from tests.roles.admin.admin_world import HandLiveness, Host, MemoryStore, World, life
+from tests.waiting import until
 
 
 @dataclass
@@ -165,7 +166,7 @@ def test_fresh_cluster_is_placed_and_led_within_a_second() -> None:
 
     async def scenario(loop: SimLoop) -> Cluster:
         cluster = started(loop, 3, 6, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
         return cluster
 
     for seed in range(5):
@@ -198,7 +199,7 @@ def test_the_first_placement_waits_for_those_on_their_way() -> None:
             await asyncio.sleep(1.0)
             assert not cluster.controllers[1].events
             cluster.up(3)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 7.0)
+        await until(lambda: cluster.is_led(6, {1, 2, 3}), 7.0)
         await asyncio.sleep(5.0)
         return cluster
 
@@ -214,12 +215,12 @@ def test_nothing_is_said_or_written_when_nothing_changes() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 3, 6, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 15, 20)
+        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+        await until(lambda: loop.time() > 15, 20)
         before = [worker.heard for worker in cluster.workers.values()]
         writes, events = cluster.store.writes, len(cluster.controllers[1].events)
         leaders = cluster.leaders()
-        await cluster.world.eventually(lambda: loop.time() > 45, 40)
+        await until(lambda: loop.time() > 45, 40)
         assert [worker.heard for worker in cluster.workers.values()] == before
         assert cluster.store.writes == writes
         assert len(cluster.controllers[1].events) == events
@@ -236,16 +237,14 @@ def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 3, 6, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 12, 15)
+        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+        await until(lambda: loop.time() > 12, 15)
         before = {p: cluster.replicas(p) for p in range(6)}
         await cluster.kill(3)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2}), 0.5)
+        await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
         assert {p: cluster.replicas(p) for p in range(6)} == before
         moved = {PlainNodeId(1), PlainNodeId(2)}
-        await cluster.world.eventually(
-            lambda: all(cluster.replicas(p) == moved for p in range(6)), 9
-        )
+        await until(lambda: all(cluster.replicas(p) == moved for p in range(6)), 9)
 
     simulate(2, scenario)
 
@@ -257,15 +256,15 @@ def test_node_that_returns_soon_finds_its_replicas() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 3, 6, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
         before = {p: cluster.replicas(p) for p in range(6)}
         mine = {p for p in before if PlainNodeId(3) in before[p]}
         await cluster.kill(3)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2}), 0.5)
+        await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
         cluster.start(3, generation=2)
         cluster.world.partition(6, 2, version=2)
         cluster.up(3, generation=2)
-        await cluster.world.eventually(lambda: set(cluster.workers[3].leads) == mine, 1.0)
+        await until(lambda: set(cluster.workers[3].leads) == mine, 1.0)
         assert {p: cluster.replicas(p) for p in range(6)} == before
 
     simulate(3, scenario)
@@ -278,20 +277,20 @@ def test_new_life_that_leads_already_is_wanted_to_lead() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 2, 2, 1)
-        await cluster.world.eventually(lambda: cluster.is_led(2, {1, 2}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 4, 5)
+        await until(lambda: cluster.is_led(2, {1, 2}), 1.0)
+        await until(lambda: loop.time() > 4, 5)
         partition = next(p for p, leads in cluster.workers[2].leads.items() if leads)
         await cluster.kill(2)
-        await cluster.world.eventually(lambda: loop.time() > 5, 6)
+        await until(lambda: loop.time() > 5, 6)
         cluster.start(2, generation=2)
         worker = cluster.workers[2]
         worker.goes_on = worker.leads[partition] = True
         worker.claim(partition)
         cluster.world.partition(2, 1, version=2)
         cluster.liveness.set(life(2, 2), Believed.SUSPECT)
-        await cluster.world.eventually(lambda: loop.time() > 8, 9)
+        await until(lambda: loop.time() > 8, 9)
         cluster.up(2, generation=2)
-        await cluster.world.eventually(lambda: worker.instructed.get(partition, False), 5)
+        await until(lambda: worker.instructed.get(partition, False), 5)
 
     simulate(7, scenario)
 
@@ -303,19 +302,19 @@ def test_next_admin_takes_over_without_moving_leaders() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 3, 6, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 4, 5)
+        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+        await until(lambda: loop.time() > 4, 5)
         staying = {p: nodes for p, nodes in cluster.leaders().items() if nodes != [1]}
         await cluster.kill(1)
-        await cluster.world.eventually(lambda: cluster.is_led(6, {2, 3}), 1.5)
+        await until(lambda: cluster.is_led(6, {2, 3}), 1.5)
         assert cluster.controllers[2].is_controller
         assert staying.items() <= cluster.leaders().items()
         leaders = cluster.leaders()
         cluster.start(1, generation=2)
         cluster.world.partition(6, 2, version=2)
         cluster.up(1, generation=2)
-        await cluster.world.eventually(lambda: cluster.controllers[1].is_controller, 1)
-        await cluster.world.eventually(lambda: loop.time() > 8, 9)
+        await until(lambda: cluster.controllers[1].is_controller, 1)
+        await until(lambda: loop.time() > 8, 9)
         assert not cluster.controllers[2].is_controller
         assert cluster.leaders() == leaders
 
@@ -333,10 +332,10 @@ def test_missing_metadata_store_delays_placement_and_ends_nothing() -> None:
         cluster.world.partition(2, 2)
         for node in (1, 2):
             cluster.up(node)
-        await cluster.world.eventually(lambda: loop.time() > 5, 6)
+        await until(lambda: loop.time() > 5, 6)
         assert cluster.store.values == {}
         cluster.store.available = True
-        await cluster.world.eventually(lambda: cluster.is_led(2, {1, 2}), 1.5)
+        await until(lambda: cluster.is_led(2, {1, 2}), 1.5)
         assert not cluster.world.hosts[1].tasks.is_stopping
 
     simulate(5, scenario)
@@ -353,10 +352,10 @@ def test_worker_that_forgot_is_instructed_again() -> None:
         cluster.workers[1].deaf = True
         cluster.world.partition(1, 1)
         cluster.up(1)
-        await cluster.world.eventually(lambda: cluster.workers[1].heard >= 2, 4)
+        await until(lambda: cluster.workers[1].heard >= 2, 4)
         assert cluster.workers[1].heard < 10
         cluster.workers[1].deaf = False
-        await cluster.world.eventually(lambda: cluster.is_led(1, {1}), 3)
+        await until(lambda: cluster.is_led(1, {1}), 3)
 
     simulate(6, scenario)
 
@@ -369,8 +368,8 @@ def test_pinned_leader_moves_after_resync() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 2, 1, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(1, {1, 2}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 2, 3)
+        await until(lambda: cluster.is_led(1, {1, 2}), 1.0)
+        await until(lambda: loop.time() > 2, 3)
         other = 3 - cluster.leaders()[0][0]
         key = epoch_metadata_key(PartitionId(0))
         metadata = decode_epoch_metadata(cluster.store.values[key].data)
@@ -379,7 +378,7 @@ def test_pinned_leader_moves_after_resync() -> None:
         blob = encode_epoch_metadata(pinned, PartitionId(0))
         cluster.store.values[key] = VersionedValue(pinned.version, blob)
         await cluster.controllers[1].resync([PartitionId(0), PartitionId(77)])
-        await cluster.world.eventually(lambda: cluster.leaders() == {0: [other]}, 1.0)
+        await until(lambda: cluster.leaders() == {0: [other]}, 1.0)
         try:
             await cluster.controllers[2].resync([])
         except NotController as error:
@@ -397,14 +396,14 @@ def test_missed_poll_is_no_death() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 2, 2, 2)
-        await cluster.world.eventually(lambda: cluster.is_led(2, {1, 2}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 3, 4)
+        await until(lambda: cluster.is_led(2, {1, 2}), 1.0)
+        await until(lambda: loop.time() > 3, 4)
         leaders, events = cluster.leaders(), len(cluster.controllers[1].events)
         router = cluster.world.hosts[2].fabric.router
         router.forget(GetNodeState)
-        await cluster.world.eventually(lambda: loop.time() > 6, 4)
+        await until(lambda: loop.time() > 6, 4)
         router.on(GetNodeState, cluster.workers[2].report)
-        await cluster.world.eventually(lambda: loop.time() > 9, 4)
+        await until(lambda: loop.time() > 9, 4)
         assert cluster.leaders() == leaders
         assert len(cluster.controllers[1].events) == events
 
@@ -422,9 +421,9 @@ def test_malformed_epoch_metadata_is_left_alone() -> None:
         cluster.start(1)
         cluster.world.partition(2, 1)
         cluster.up(1)
-        await cluster.world.eventually(lambda: 1 in cluster.leaders(), 1.0)
+        await until(lambda: 1 in cluster.leaders(), 1.0)
         reads = cluster.store.reads
-        await cluster.world.eventually(lambda: loop.time() > 6, 7)
+        await until(lambda: loop.time() > 6, 7)
         assert cluster.store.values[key] is garbage
         assert cluster.store.reads - reads < 10
 
@@ -438,15 +437,15 @@ def test_new_controller_hears_everybody_before_it_decides() -> None:
 
     async def scenario(loop: SimLoop) -> None:
         cluster = started(loop, 3, 3, 3)
-        await cluster.world.eventually(lambda: cluster.is_led(3, {1, 2, 3}), 1.0)
-        await cluster.world.eventually(lambda: loop.time() > 3, 4)
+        await until(lambda: cluster.is_led(3, {1, 2, 3}), 1.0)
+        await until(lambda: loop.time() > 3, 4)
         of_third = [p for p, nodes in cluster.leaders().items() if nodes == [3]]
         router = cluster.world.hosts[3].fabric.router
         router.forget(GetNodeState)
         await cluster.kill(1)
-        await cluster.world.eventually(lambda: loop.time() > 4, 4)
+        await until(lambda: loop.time() > 4, 4)
         router.on(GetNodeState, cluster.workers[3].report)
-        await cluster.world.eventually(lambda: cluster.is_led(3, {2, 3}), 1.5)
+        await until(lambda: cluster.is_led(3, {2, 3}), 1.5)
         assert of_third and all(cluster.leaders()[p] == [3] for p in of_third)
         assert not {e.partition for e in cluster.controllers[2].events}.intersection(of_third)
 

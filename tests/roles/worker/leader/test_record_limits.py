@@ -24,6 +24,7 @@ from restate_node.types.partitions import PartitionTable
 from restate_node.types.wal import ProposedEntry
 from tests.roles.worker.invocation_playground import Playground, becomes, submit
 from tests.roles.worker.worker_world import P0, World, run
+from tests.waiting import until
 
 MIB = 1024 * 1024
 
@@ -154,7 +155,7 @@ def test_messages_wait_for_room() -> None:
         async def all_have_arrived() -> bool:
             return len(added) == 10
 
-        await world.until(all_have_arrived)
+        await until(all_have_arrived)
         assert added == [b"%d" % number for number in range(10)]
         assert world.metadata.epoch(P0).epoch == 1
 

@@ -22,6 +22,7 @@ from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partitions import PartitionTable
 from tests.roles.worker.invocation_playground import Playground, becomes, column, ended, submit
 from tests.roles.worker.worker_world import P0, Worker, World, run
+from tests.waiting import until
 
 P1 = PartitionId(1)
 ONE_AT_A_TIME = WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=1))
@@ -47,7 +48,7 @@ class Gate:
         async def have_begun() -> bool:
             return len(self.begun) >= count
 
-        await self.play.world.until(have_begun)
+        await until(have_begun)
 
     async def _work(self, ctx: Conversation) -> bytes:
         self.begun.append(ctx.argument.decode())

@@ -17,6 +17,7 @@ from restate_node.types.messages.processors import (
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partitions import PartitionTable
 from tests.roles.worker.worker_world import P0, World, run
+from tests.waiting import until
 
 pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
 
@@ -61,7 +62,7 @@ def test_leadership_moves(seed: int) -> None:
         for _ in range(3):
             await world.order(one)
         await world.order(two, to=[two])
-        await world.until(lambda: _leads(world, 1))
+        await until(lambda: _leads(world, 1))
         await world.caught_up(one, two)
         assert one.events == ["leader 0", "announce 0 epoch 1", "follower 0"]
         assert two.events == ["leader 0", "announce 0 epoch 2"]
@@ -112,7 +113,7 @@ def test_a_paused_leader_finds_out(seed: int) -> None:
         await world.elect(one)
         world.loop.pause(one.process)
         await world.order(two, to=[two])
-        await world.until(lambda: _leads(world, 1))
+        await until(lambda: _leads(world, 1))
         assert await two.patch("k", value="by two")
         world.loop.resume(one.process)
         await world.caught_up(one, two)
@@ -171,7 +172,7 @@ def test_a_broken_appender_ends_the_term(seed: int) -> None:
         async def follows() -> bool:
             return one.events[-1] == "follower 0"
 
-        await world.until(follows)
+        await until(follows)
         world.logs.failing = False
         await world.elect(one)
         assert world.metadata.epoch(P0).epoch == 2

@@ -49,6 +49,7 @@ from tests.roles.worker.invocation_playground import (
     submit,
 )
 from tests.roles.worker.worker_world import P0, World, run
+from tests.waiting import until
 
 pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
 
@@ -139,7 +140,7 @@ def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
             rows: Rows = await first.ask(ReadRows(P0, "sys_journal", invocation=call.id))
             return len(rows.rows) == 3
 
-        await world.until(stored)
+        await until(stored)
         assert await column(first, call.id, "last_attempt_server") == "tiny-sdk"
         first.kill()
         await world.elect(second, to=[second])
@@ -242,7 +243,7 @@ def test_what_has_come_is_not_waited_for(seed: int) -> None:
             reported = await column(worker, call.id, "last_awaiting_on_future_json")
             return reported is not None
 
-        await world.until(waits)
+        await until(waits)
         await asyncio.sleep(0.4)
         assert await status(worker, call.id) == "running"
         assert not await waits()
@@ -450,7 +451,7 @@ def test_partitions_call_each_other(seed: int) -> None:
             store = worker.manager.stores()[P0]
             return not store.scan(b"ob", b"oc", rows_max=1)
 
-        await world.until(outbox_is_empty)
+        await until(outbox_is_empty)
 
     run(main, seed)
 
@@ -504,7 +505,7 @@ def test_a_call_that_waits_has_not_begun(seed: int) -> None:
             assert found.status is AttachStatus.NOT_READY
             return found.has_begun
 
-        await world.until(lambda: has_begun(first))
+        await until(lambda: has_begun(first))
         assert not await has_begun(second)
         go_on.set()
         assert (await ended(worker, second.id)).outcome == Success(b"")

@@ -25,7 +25,7 @@ from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import cluster_ctrl_pb2, common_pb2, node_ctl_svc_pb2
 from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
 from tests.runtime.real.http.http_world import Http2Client
-from tests.runtime.waiting import until
+from tests.waiting import until
 
 IDENT = NodeCtlSvc.GetIdent.path
 METADATA = NodeCtlSvc.GetMetadata.path

@@ -23,7 +23,7 @@ from tests.runtime.real.http.http_world import (
     http2_client,
     serving,
 )
-from tests.runtime.waiting import until
+from tests.waiting import until
 
 LARGE_BYTES = 1_000_000
 WINDOW_BYTES = 65_535

@@ -19,7 +19,7 @@ from restate_node.runtime.services import (
 )
 from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import http1_server, limited, scripted_server
-from tests.runtime.waiting import until
+from tests.waiting import until
 
 POST = RequestHead("POST", "/whole", (("content-type", "text/plain"), ("host", "elsewhere")))
 
@@ -171,8 +171,7 @@ async def test_idle_connections_are_closed() -> None:
     async with http1_server(Services().serve) as (uri, _):
         await fetch(client, at(uri), POST, body_bytes_max=9)
         assert client.connection_count == 1
-        while client.connection_count:  # noqa: ASYNC110 what is waited for has no event
-            await asyncio.sleep(0.005)
+        await until(lambda: not client.connection_count)
     await client.close()
 
 

@@ -30,11 +30,16 @@ from tests.runtime.service_servers import (
     limited,
     scripted_server,
 )
-from tests.runtime.waiting import until
+from tests.waiting import until
 
 POST = RequestHead("POST", "/whole")
 STALLED = RequestHead("POST", "/stalled")
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
+
+
+def in_line(client: RealServiceTransport, address: EndpointAddress) -> int:
+    """The number of exchanges that wait for a slot."""
+    return len(client._pools[address]._line)
 
 
 @asynccontextmanager
@@ -64,8 +69,7 @@ async def test_streams_fill_connections() -> None:
             asyncio.ensure_future(fetch(client, address, STALLED, b"12", body_bytes_max=9))
             for _ in range(7)
         ]
-        await until(lambda: len(plan.paths) == 6)
-        await asyncio.sleep(0.05)
+        await until(lambda: len(plan.paths) == 6 and in_line(client, address) == 1)
         assert len(plan.connections) == 3
         assert len(plan.paths) == 6
         services.let_go.set()
@@ -93,7 +97,7 @@ async def test_a_server_may_begin_with_a_pause() -> None:
 
 @limited
 async def test_line_is_bounded_and_cancelled_places_are_passed_on() -> None:
-    """Goal: the line is limited, and no place is lost. Method: one place, a line of two: the next
+    """Goal: the line is limited, and no slot is lost. Method: one slot, a line of two: the next
     is refused; the first in line is cancelled, the second is served.
     """
     services = Services()
@@ -103,7 +107,7 @@ async def test_line_is_bounded_and_cancelled_places_are_passed_on() -> None:
         first = await client.open(address, STALLED)
         first.finish()
         line = [asyncio.ensure_future(client.open(address, POST)) for _ in range(2)]
-        await asyncio.sleep(0.01)
+        await until(lambda: in_line(client, address) == 2)
         with pytest.raises(ServiceUnreachable) as caught:
             await client.open(address, POST)
         assert caught.value.cause is FailureCause.OVERLOADED
@@ -206,7 +210,7 @@ async def test_goaway_lets_streams_finish() -> None:
         for exchange in old:
             exchange.send(b"abc")
         await until(lambda: plan.connections[0].last_stream_id is not None)
-        await asyncio.sleep(0.02)
+        await until(lambda: not any(one.room for one in client.connections(address)))
         plan.goaway_after = 0
         found = await fetch(client, address, POST, b"12", body_bytes_max=9)
         assert found.body == b"2"
@@ -360,9 +364,10 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
     async with scripted_server(SETTINGS, then="stay") as uri, transport(options) as client:
         first = await client.open(EndpointAddress(uri), POST)
         first.abort()
-        await asyncio.sleep(0.1)
         connection = client.connections(EndpointAddress(uri))[0]
         assert isinstance(connection, Http2Connection)
+        # Its timer has run after a whole interval of silence, and is set for the next one.
+        await until(lambda: connection._tick.when() - connection._last_heard > 2 * 0.030)
         assert not connection.is_asking
         await client.open(EndpointAddress(uri), POST)
         assert connection.is_asking

@@ -26,7 +26,7 @@ from restate_node.runtime.real.sockets.front_address import (
 )
 from restate_node.wire.pb import node_ctl_svc_pb2
 from restate_node.wire.pb.methods import NodeCtlSvc
-from tests.runtime.waiting import until
+from tests.waiting import until
 
 LOCAL = ListenAddress("127.0.0.1", 0)
 NODE = "restate.node_ctl_svc.NodeCtlSvc"
