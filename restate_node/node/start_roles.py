@@ -34,6 +34,7 @@ from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.engines import cluster_engine
 from restate_node.roles.admin.sql.query_service import QueryService
+from restate_node.roles.log_server.dropped_segments import delete_dropped_segments
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.repair import RepairedLogServer
 from restate_node.roles.log_server.service import LogServer
@@ -86,6 +87,8 @@ async def open_log_server(node: BareNode) -> OpenLogServer | None:
     server = LogServer(store, node.fabric, clock, node.tasks)
     node.closing.push_async_callback(server.close)
     server.start(mode)
+    deleting = delete_dropped_segments(node.cache.logs, store, server.delete)
+    node.tasks.spawn(TaskKind.BACKGROUND, "dropped segments", deleting)
     return OpenLogServer(server, store)
 
 

@@ -199,6 +199,28 @@ def test_a_cluster_trims_only_behind_enough_replicas(partitions: int, is_trimmed
     assert reasons == (set() if is_trimmed else {log_trimmer.FEWER_COPIES})
 
 
+def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
+    """Goal: no record stays forever. Method: it is down while its segment is trimmed away."""
+
+    async def scenario(world: NodeWorld) -> None:
+        await start(world, 1, 2, 3, copies=2, worker=replace(SOON, trim_delay_interval_ms=8000))
+        await write_keys(world)
+        chain = world.nodes["node-1"].cache.logs.value.chain(LogId(0))
+        rows = world.medium("node-3").stores["log-store"].families["data"]
+        first = rows.key_at(0)
+        world.kill("node-3")
+        bifrost = world.nodes["node-1"].parts.log.bifrost
+        await world.run("node-1", bifrost.seal(LogId(0), chain.tail.index, {}))
+        await write_keys(world)
+        logs = world.nodes["node-1"].cache.logs
+        await world.until(lambda: logs.value.chain(LogId(0)).segments[0].index > chain.tail.index)
+        assert rows.get(first) is not None
+        await start(world, 3, copies=2)
+        await world.until(lambda: rows.get(first) is None)
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None:
     """Goal: no operator is needed. Method: damage shows at a read, or when the store is opened."""

@@ -37,6 +37,7 @@ from restate_node.types.ids import (
     LogId,
     LogletId,
     SegmentIndex,
+    loglet_id,
     loglet_log,
     loglet_segment,
 )
@@ -215,6 +216,13 @@ class LogStore:
                 tail = keep[1].first_offset
         start, end = _DATA_KEY.pack(loglet, OLDEST_OFFSET), _DATA_KEY.pack(loglet, tail)
         return DeleteRange(DATA, start, end)
+
+    def rows_before(self, log: LogId, segment: SegmentIndex) -> DeleteRange | None:
+        """The runs of all earlier segments of a log, if there are any. Raises StoreError."""
+        start = _DATA_KEY.pack(loglet_id(log, SegmentIndex(0)), 0)
+        end = _DATA_KEY.pack(loglet_id(log, segment), 0)
+        has_rows = start < end and self.store.scan(DATA, start, end, rows_max=1, keys_only=True)
+        return DeleteRange(DATA, start, end) if has_rows else None
 
     def marker(self) -> bytes | None:
         """The storage marker. None in a new database."""

@@ -24,7 +24,7 @@ import structlog
 
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
-from restate_node.roles.log_server.log_store import CorruptStore, LogStore
+from restate_node.roles.log_server.log_store import CorruptStore, DeleteRange, LogStore
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.roles.log_server.reclaim import Reclaim
 from restate_node.roles.log_server.start import StartMode
@@ -139,6 +139,10 @@ class LogServer:
         answer = await answered
         assert isinstance(answer, Trimmed), f"a trim is answered with {answer}"
         return answer.header.status
+
+    def delete(self, rows: DeleteRange) -> None:
+        """Delete records that no log has any more, and free their disk space."""
+        self._writer.stage([rows], lambda _: self._reclaim.note(rows))
 
     @property
     def is_ready(self) -> bool:

@@ -1,0 +1,41 @@
+"""Deletes the records of segments that their logs no longer have.
+
+A trim needs only a write quorum, and then drops the emptied segments from the chain. A log server
+that has missed it would keep their records forever, because no later trim names these segments.
+
+This sets no trim point: the log servers of that quorum have it, and each reader asks one of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.roles.log_server.log_store import DeleteRange, LogStore
+from restate_node.runtime.ports import StoreError
+from restate_node.runtime.watch import Watch
+from restate_node.types.ids import LogId, SegmentIndex
+from restate_node.types.log.chains import Logs
+
+PAUSE_S: Final = 1.0
+
+
+async def delete_dropped_segments(
+    logs: Watch[Logs], store: LogStore, delete: Callable[[DeleteRange], None]
+) -> None:
+    """Follow the chains until cancelled."""
+    done: dict[LogId, SegmentIndex] = {}
+    while True:
+        revision = logs.revision
+        for log, chain in logs.value.chains.items():
+            if (first := chain.segments[0].index) > done.get(log, 0):
+                try:
+                    rows = store.rows_before(log, first)
+                except StoreError:
+                    continue  # The next change of a chain retries it.
+                if rows is not None:
+                    delete(rows)
+                done[log] = first
+        await asyncio.sleep(PAUSE_S)
+        await logs.changed(revision)
