@@ -102,10 +102,14 @@ class TrimQueue:
             self._points.pop()
         self._points.append((point, unix_ms))
 
-    def due(self, now_ms: int, delay_ms: int) -> Lsn | None:
-        """Return the highest point that is older than the delay, and drop it and all lower ones."""
+    def due(self, now_ms: int, delay_ms: int, at_most: Lsn | None = None) -> Lsn | None:
+        """Return the highest point that is older than the delay, and drop it and all lower ones.
+        Points above `at_most` wait.
+        """
         found: Lsn | None = None
         while self._points and self._points[0][1] + delay_ms <= now_ms:
+            if at_most is not None and self._points[0][0] > at_most:
+                break
             found = self._points.popleft()[0]
         return found
 

@@ -101,3 +101,12 @@ def test_a_full_queue_postpones() -> None:
     assert queue.due(POINTS_MAX - 1, 0) == POINTS_MAX - 1
     assert queue.due(POINTS_MAX + 8, 0) is None
     assert queue.due(POINTS_MAX + 9, 0) == POINTS_MAX + 9
+
+
+def test_a_point_waits_while_a_new_replica_is_behind_it() -> None:
+    """Goal: a move during the delay costs no copy. Method: the present durable point is lower."""
+    queue = TrimQueue()
+    queue.note(Lsn(5), 100)
+    queue.note(Lsn(9), 110)
+    assert queue.due(500, 50, at_most=Lsn(7)) == 5
+    assert queue.due(500, 50, at_most=Lsn(9)) == 9

@@ -4,8 +4,10 @@
     every 30 s   points in the log that are older than trim-delay-interval ─▶ trim
 
 The points are in the log so that the delay survives a change of the leader, and so that the durable
-point only rises. If a replica does not answer, it counts as one without any state. While a
-replica gets its store from another one, the log is not trimmed, so that it can catch up afterwards.
+point only rises. A point must still hold when it is due, because the replicas may have changed. If
+a replica does not answer, it counts as one without any state. While a replica gets its store from
+another one, the log is not trimmed, so that it can catch up afterwards.
+
 If the mode needs snapshots and there is no repository, nothing is trimmed; a warning says why.
 
 Drives `protocol.log.durability`; `run` is one task per worker. It writes nothing while nothing is
@@ -82,13 +84,13 @@ class LogTrimmer:
     async def run(self) -> None:
         """Trim logs until cancelled."""
         while True:
-            transferred: set[PartitionId] = set()
+            points: dict[PartitionId, Lsn] = {}
             for _ in range(ROUNDS_PER_TRIM):
                 await asyncio.sleep(PROPOSE_INTERVAL_S)
-                transferred = await self._propose()
+                points = await self._propose()
             for led, _ in self._led():
-                if led.partition.id not in transferred:
-                    await self._trim(led)
+                if led.partition.id in points:
+                    await self._trim(led, points[led.partition.id])
 
     # ------------------------------------------------------------ inside
 
@@ -134,16 +136,14 @@ class LogTrimmer:
                 "logs are not trimmed: no snapshot repository is configured", reason=reason
             )
 
-    async def _propose(self) -> set[PartitionId]:
-        """Returns the partitions of which a replica is getting its store."""
+    async def _propose(self) -> dict[PartitionId, Lsn]:
+        """Returns how far each log may be trimmed now."""
         led = [(led, epoch) for led, epoch in self._led() if self._may_have_point(led, epoch)]
         statuses = await self._ask({node for _, epoch in led for node in epoch.replicas})
         now_ms, me = self._context.clock.unix_ms(), self._context.me.id
-        transferred: set[PartitionId] = set()
+        points: dict[PartitionId, Lsn] = {}
         for one, epoch in led:
             others = [statuses[node].get(one.partition.id) for node in epoch.replicas - {me}]
-            if any(status and status.transfer for status in others):
-                transferred.add(one.partition.id)
             known = [
                 one.durable,
                 *(None if status is None else status.durable_lsn for status in others),
@@ -151,7 +151,9 @@ class LogTrimmer:
             point = durable_point(self._mode(epoch), one.archived, known)
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
-        return transferred
+            if point is not None and not any(status and status.transfer for status in others):
+                points[one.partition.id] = point
+        return points
 
     async def _ask(self, nodes: set[PlainNodeId]) -> Mapping[PlainNodeId, Statuses]:
         others = sorted(nodes - {self._context.me.id})
@@ -165,9 +167,9 @@ class LogTrimmer:
             return {}
         return {status.partition: status for status in state.processors}
 
-    async def _trim(self, led: LedPartition) -> None:
+    async def _trim(self, led: LedPartition, at_most: Lsn) -> None:
         delay_ms = self._context.options.trim_delay_interval_ms
-        point = led.trims.due(self._context.clock.unix_ms(), delay_ms)
+        point = led.trims.due(self._context.clock.unix_ms(), delay_ms, at_most)
         if point is None:
             return
         log = led.partition.log_id
