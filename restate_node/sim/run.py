@@ -18,6 +18,7 @@ from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, Simulation
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.streams import Streams
 from restate_node.runtime.simulated.substitution import Substitution, substituted
+from restate_node.sim.checkers import disks_bounded
 from restate_node.sim.checkers.applied_reaches_tail import CAUGHT_UP_SECONDS_MAX
 from restate_node.sim.checkers.catalog import CHECKERS, CONTROL_CHECKERS, TRUTH_CHECKERS
 from restate_node.sim.checkers.checker import violations
@@ -30,6 +31,7 @@ from restate_node.sim.faults.service_trouble import ServicePark
 from restate_node.sim.faults.strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
 from restate_node.sim.formation import choose as choose_formation
 from restate_node.sim.formation_run import form_cluster
+from restate_node.sim.growth import grow
 from restate_node.sim.history.cluster import QuietBegan, QuietEnded, StrainBegan, StrainEnded
 from restate_node.sim.history.events import (
     Acknowledged,
@@ -49,6 +51,7 @@ from restate_node.sim.operating.operator import Operator
 from restate_node.sim.operating.survey import say_status, survey
 from restate_node.sim.probes.arrivals import arrival_probe
 from restate_node.sim.probes.cluster import Probes, RecordProbe, dump_state
+from restate_node.sim.probes.disks import survey_disks
 from restate_node.sim.probes.flow import FlowProbe
 from restate_node.sim.probes.invocations import JournalProbe
 from restate_node.sim.scenario import (
@@ -214,6 +217,7 @@ class SimulatedRun:
         await asyncio.sleep(WRITERS_STOP_SECONDS)
         await self._settle()
         await self._read_all()
+        await self._look_at_disks()
         self._dump_states()
         await self._be_quiet()
         await self._be_strained()
@@ -236,9 +240,12 @@ class SimulatedRun:
         return self.scenario.losses is Losses.BEYOND
 
     async def _boot(self) -> bool:
-        rng = self.loop.streams.stream("boot")
-        forming = asyncio.ensure_future(form_cluster(self.world, self.world.options.forms, rng))
-        if await self._until(lambda: forming.done() and self.world.all_ready, BOOT_SECONDS_MAX):
+        world, rng = self.world, self.loop.streams.stream("boot")
+        if self.scenario.grows:
+            forming = asyncio.ensure_future(grow(world, self.operator))
+        else:
+            forming = asyncio.ensure_future(form_cluster(world, world.options.forms, rng))
+        if await self._until(lambda: forming.done() and world.all_ready, BOOT_SECONDS_MAX):
             return True
         self.found(f"the cluster is not up after {BOOT_SECONDS_MAX:.0f}s without any fault")
         return False
@@ -296,6 +303,7 @@ class SimulatedRun:
             await asyncio.sleep(LOOK_SECONDS)
             calm = calm + 1 if self._is_well() and await self._is_in_order() else 0
         await asyncio.sleep(LOOK_SECONDS)
+        await survey(self.eyes)
         self.recorder.add(Observed(self.recorder.now()))
 
     def _is_well(self) -> bool:
@@ -312,6 +320,16 @@ class SimulatedRun:
         """Whether the control plane has nothing left to do."""
         await survey(self.eyes)
         return not violations(CONTROL_CHECKERS, self.recorder.history)
+
+    async def _look_at_disks(self) -> None:
+        """Wait until the nodes have deleted what they do not need, or the deadline of D1 passes."""
+
+        def is_tidy() -> bool:
+            survey_disks(self.world)
+            return not violations([disks_bounded.CHECKER], self.recorder.history)
+
+        if not self._is_beyond:
+            await self._until(is_tidy, disks_bounded.SECONDS_MAX)
 
     async def _be_quiet(self) -> None:
         """Wait without faults, operators and writers, to see that the cluster changes nothing."""
@@ -360,7 +378,7 @@ class SimulatedRun:
         has_repository = self.scenario.snapshots is not None
         default = DurabilityMode.BALANCED if has_repository else DurabilityMode.REPLICA_SET_ONLY
         mode = self.scenario.durability or default
-        rule = DurabilityRule(self.recorder.now(), mode.value, self.world.options.replication)
+        rule = DurabilityRule(self.recorder.now(), mode.value, self.world.options.first_replication)
         self.recorder.add(rule)
 
     def _dump_states(self) -> None:
@@ -400,7 +418,7 @@ def _scenario(streams: Streams) -> Scenario:
 def _setting(streams: Streams) -> WorldOptions:
     scenario = _scenario(streams)
     hosts = tuple(f"n{number}" for number in range(1, scenario.hosts + 1))
-    formation = choose_formation(hosts, streams.stream("formation"))
+    formation = None if scenario.grows else choose_formation(hosts, streams.stream("formation"))
     return WorldOptions(
         hosts, partitions=scenario.partitions, scenario=scenario, formation=formation
     )

@@ -3,7 +3,8 @@
     snapshots   a repository on the simulated object store, with its policy and its retention
     durability  the mode that says what may be trimmed, and how soon
     pace        what the product does every half minute, often enough for a run of half a minute
-    losses      copies that rot, or a log server that loses its store: within the replication
+    losses      copies that rot, a lost log store, damaged partition stores: within the replication
+    growth      a single node without a repository, which gets two others after it has trimmed
 
 One run has all of one kind and little of another, so that each combination comes up within a few
 dozen seeds and none hides the other.
@@ -18,6 +19,7 @@ from typing import Final
 
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import buffered_rows, replay
+from restate_node.roles.worker.snapshots import offers
 from restate_node.roles.worker.snapshots import taking as snapshots
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.sim.load import Load
@@ -25,6 +27,7 @@ from restate_node.types.options.choices import DurabilityMode
 
 DESTINATION: Final = "s3://simulated/backup"
 """The bucket is the simulated one whatever it is called; the prefix counts."""
+OFFER_IDLE_SECONDS: Final = 5.0
 
 
 class Losses(Enum):
@@ -35,6 +38,8 @@ class Losses(Enum):
     """Bits flip, on one host of the run."""
     STORE = "store"
     """One log server loses its database."""
+    REPLICA = "replica"
+    """Partition stores are damaged, on one host of the run."""
     BEYOND = "beyond what is tolerated"
     """Two log servers lose theirs, and records have two copies: some are lost permanently. The
     cluster may then refuse any request, but its answers must be true."""
@@ -69,6 +74,7 @@ class Pace:
             replaced(buffered_rows, "UNWRITTEN_BYTES_MAX", 128 * 1024),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
             replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_look),
+            replaced(offers, "IDLE_S_MAX", OFFER_IDLE_SECONDS),
             replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),
             replaced(log_trimmer, "ROUNDS_PER_TRIM", 1),
         ]
@@ -95,6 +101,8 @@ class Scenario:
     """Both only with a load."""
     quiet_seconds: float = 0.0
     """At the end nothing happens for so long, and nothing may change."""
+    grows: bool = False
+    """The first host is alone until it has trimmed its logs. Faults begin as the others join."""
 
 
 PLAIN: Final = Scenario()
@@ -109,6 +117,8 @@ _MODES: Final = (
 )
 PROCESSES: Final = (1, 2, 2, 2, 2, 3)
 BEYOND_PROBABILITY: Final = 0.05
+GROWTH_PROBABILITY: Final = 0.12
+DAMAGE_PROBABILITY: Final = 0.25
 QUIET_SECONDS: Final = 42.0
 MANY_PARTITIONS: Final = 24
 """The default of a real cluster. This many partitions double the time of a run."""
@@ -118,9 +128,15 @@ MANY_PARTITIONS_PROBABILITY: Final = 0.06
 def choose(rng: Random) -> Scenario:
     """The scenario of a seed."""
     scenario = _tolerable(rng)
-    if rng.random() >= BEYOND_PROBABILITY:
-        return scenario
-    return replace(scenario, losses=Losses.BEYOND, hosts=5, has_operator=False, quiet_seconds=0.0)
+    if rng.random() < BEYOND_PROBABILITY:
+        return replace(scenario, losses=Losses.BEYOND, hosts=5, has_operator=False, quiet_seconds=0)
+    if rng.random() < GROWTH_PROBABILITY:
+        scenario = replace(
+            scenario, grows=True, snapshots=None, durability=None, losses=Losses.NONE
+        )
+    if scenario.losses is Losses.NONE and rng.random() < DAMAGE_PROBABILITY:
+        scenario = replace(scenario, losses=Losses.REPLICA)
+    return scenario
 
 
 def _tolerable(rng: Random) -> Scenario:

@@ -76,6 +76,11 @@ class WorldOptions:
         """How the cluster forms. The default is the procedure of the manual."""
         return self.formation or plain(self.hosts)
 
+    @property
+    def first_replication(self) -> int:
+        """The replication with which the cluster is provisioned."""
+        return 1 if self.scenario.grows else self.replication
+
 
 @dataclass(frozen=True, slots=True)
 class NodeLife:
@@ -400,7 +405,7 @@ def node_options(host: str, world: WorldOptions) -> NodeOptions:
         auto_provision=host in world.forms.automatic,
         advertised_address=_address(host),
         default_num_partitions=world.partitions,
-        default_replication=ReplicationProperty.of_nodes(world.replication),
+        default_replication=ReplicationProperty.of_nodes(world.first_replication),
         metadata_client=replace(plain.metadata_client, addresses=addresses),
         worker=_worker_options(plain.worker, world.scenario),
     )

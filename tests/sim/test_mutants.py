@@ -167,6 +167,8 @@ TELLING = {
     "leaders-swing": ("C2", 10),
     "drained-worker-is-eligible": ("C3", 276),
     "leaders-uncounted": ("C4", 174),
+    "damaged-store-stays": ("C7", 11),
+    "missed-trim-is-kept": ("D1", 68),
     "late-report-counts": ("P11", 9),
     "attach-loses-outcome": ("P12", 4),
     "pause-is-only-said": ("P13", 7),

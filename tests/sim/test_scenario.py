@@ -18,7 +18,7 @@ from restate_node.sim.faults.nemesis import (
     end,
     plan_all,
 )
-from restate_node.sim.faults.storage import FullDisk, ObjectTrouble, Rot, StoreLoss
+from restate_node.sim.faults.storage import FullDisk, ObjectTrouble, ReplicaDamage, Rot, StoreLoss
 from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy, choose
 from restate_node.sim.world import WorldOptions, node_options
 from restate_node.types.options.validation import validate
@@ -38,6 +38,7 @@ def test_a_seed_has_one_scenario_and_seeds_have_all() -> None:
     assert {scenario.losses for scenario in chosen} == set(Losses)
     assert {scenario.has_operator for scenario in chosen} == {True, False}
     assert {scenario.snapshots is None for scenario in chosen} == {True, False}
+    assert any(scenario.grows and scenario.snapshots is None for scenario in chosen)
     assert any(scenario.quiet_seconds for scenario in chosen)
     beyond = [scenario for scenario in chosen if scenario.losses is Losses.BEYOND]
     assert 1 <= len(beyond) <= 30 and not any(scenario.has_operator for scenario in beyond)
@@ -56,8 +57,10 @@ def test_losses_stay_within_what_the_scenario_says(losses: Losses) -> None:
     for schedule in schedules(Scenario(losses=losses)):
         lost = {fault.host for fault in schedule if isinstance(fault, StoreLoss)}
         rotten = {fault.host for fault in schedule if isinstance(fault, Rot)}
-        expected = {Losses.NONE: (0, 0), Losses.ROT: (0, 1), Losses.STORE: (1, 0)}
-        assert (len(lost), len(rotten)) == expected.get(losses, (2, 0))
+        damaged = {fault.host for fault in schedule if isinstance(fault, ReplicaDamage)}
+        expected = {Losses.ROT: (0, 1), Losses.STORE: (1, 0), Losses.BEYOND: (2, 0)}
+        assert (len(lost), len(rotten)) == expected.get(losses, (0, 0))
+        assert len(damaged) == (losses is Losses.REPLICA)
 
 
 def test_object_troubles_need_a_repository_and_do_not_overlap() -> None:

@@ -11,6 +11,7 @@ from restate_node.sim.checkers import (
     applied_reaches_tail,
     chains_contiguous,
     damage_never_read,
+    disks_bounded,
     drained_owns_nothing,
     durable_before_start,
     effects_once,
@@ -33,10 +34,12 @@ from restate_node.sim.checkers import (
     one_value_per_lsn,
     one_writer_per_key,
     operators_obeyed,
+    outage_ends,
     outcomes_agree,
     raft_leader_complete,
     raft_logs_match,
     raft_state_machine,
+    redundancy_returns,
     registers_linearizable,
     replicas_agree,
     sealed_final,
@@ -55,6 +58,8 @@ CONTROL_CHECKERS: Final[tuple[Checker, ...]] = (
     drained_owns_nothing.CHECKER,
     leaders_spread.CHECKER,
     leaders_wanted.CHECKER,
+    redundancy_returns.CHECKER,
+    outage_ends.CHECKER,
 )
 """Invariants of a cluster at rest. A run waits for them as long as V2 allows."""
 
@@ -104,5 +109,6 @@ CHECKERS: Final[tuple[Checker, ...]] = (
     invocations_end.CHECKER,
     *CONTROL_CHECKERS,
     leaders_stay.CHECKER,
+    disks_bounded.CHECKER,
 )
 """All invariants of a cluster that has lost no more than it tolerates."""

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final, assert_never
 
 from restate_node.node.disk_watch import RESERVED_FILE
+from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
@@ -36,14 +37,17 @@ from restate_node.sim.faults.storage import (
     FullDisk,
     ObjectFault,
     ObjectTrouble,
+    ReplicaDamage,
     Rollback,
     Rot,
     StoreLoss,
 )
 from restate_node.sim.faults.strain import SlowProcessor, WrongClock
-from restate_node.sim.history.events import FaultBegan, FaultEnded
+from restate_node.sim.history.events import CopyDamaged, FaultBegan, FaultEnded
 from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.operating.survey import working_replicas
 from restate_node.sim.world import World
+from restate_node.types.ids import PartitionId
 
 DISK_FAULTS: Final = {
     DiskOperation.SYNC: DiskFaults(sync_error_probability=1.0),
@@ -112,6 +116,8 @@ async def _strike(fault: Fault, world: World) -> None:
             await _fill_disk(fault, world.medium(fault.host))
         case Rot():
             world.rot(fault.host)
+        case ReplicaDamage():
+            _damage_replica(fault, world)
         case Rollback():
             await roll_back(fault, world)
         case StoreLoss():
@@ -120,6 +126,15 @@ async def _strike(fault: Fault, world: World) -> None:
             world.start(fault.host)
         case _:
             assert_never(fault)
+
+
+def _damage_replica(fault: ReplicaDamage, world: World) -> None:
+    """Nothing happens unless another replica works."""
+    store = world.medium(fault.host).stores.get(path := store_path(PartitionId(fault.partition)))
+    working = working_replicas(world, fault.partition).values()
+    if store is not None and any(other is not store for other in working):
+        store.is_damaged = True
+        world.recorder.add(CopyDamaged(world.recorder.now(), fault.host, path))
 
 
 async def _trouble_objects(fault: ObjectTrouble, bucket: SimBucket) -> None:

@@ -3,13 +3,14 @@
     object trouble  the repository refuses, answers late or never, or ends reads early
     full disk       writes do not fit any more, until there is space again
     rot             bits of stored records flip, on one host of the run
+    replica damage  the checksums of a partition store fail, on one host of the run
     store loss      a log server's database is gone, or the newest of what was synced in it, on one
                     host of the run
     rollback        in place of such a loss: the host returns with an older copy of its data, beside
                     a host that was away meanwhile
 
-Rot and loss stay within the replication: they affect one host of a run, rot only damages records
-that others have, too, and the others keep their synced data. Two stores are lost only in a scenario
+Damage and loss stay within the replication: they affect one host of a run, damage only hits what
+others have, too, and the others keep their synced data. Two stores are lost only in a scenario
 beyond the tolerated losses. The scenario of a run selects the faults.
 """
 
@@ -25,6 +26,7 @@ from restate_node.sim.faults.budget import Budget
 from restate_node.sim.scenario import Losses, Scenario
 
 ROTTEN_RECORDS_MAX: Final = 4
+DAMAGED_STORES_MAX: Final = 6
 ROLLBACK_PROBABILITY: Final = 0.4
 OBJECT_TROUBLES_MAX: Final = 3
 OBJECT_WEIGHTS: Final = (2, 2, 2, 2, 5, 2)
@@ -76,6 +78,17 @@ class Rot:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplicaDamage:
+    at: float
+    host: str
+    partition: int
+    seconds: float = 0.0
+
+    def __str__(self) -> str:
+        return f"the store of partition {self.partition} on {self.host} is damaged"
+
+
+@dataclass(frozen=True, slots=True)
 class StoreLoss:
     at: float
     host: str
@@ -97,7 +110,7 @@ class Rollback(StoreLoss):
         return f"{self.host} restarts, and later returns with its former {what}"
 
 
-StorageFault: TypeAlias = ObjectTrouble | FullDisk | Rot | StoreLoss
+StorageFault: TypeAlias = ObjectTrouble | FullDisk | Rot | ReplicaDamage | StoreLoss
 
 
 def plan_storage(
@@ -116,6 +129,11 @@ def plan_storage(
             host = losses.choice(list(hosts))
             for _ in range(losses.randint(1, ROTTEN_RECORDS_MAX)):
                 faults.append(Rot(round(losses.uniform(1, budget.seconds), 3), host))
+        case Losses.REPLICA:
+            host = losses.choice(list(hosts))
+            for _ in range(losses.randint(2, DAMAGED_STORES_MAX)):
+                at = round(losses.uniform(0, budget.seconds), 3)
+                faults.append(ReplicaDamage(at, host, losses.randrange(scenario.partitions)))
         case Losses.BEYOND:
             for host in losses.sample(list(hosts), 2):
                 at = losses.uniform(0.2, 0.8) * budget.seconds

@@ -82,21 +82,45 @@ class PartitionSeen:
     epoch: int
     is_bound: bool = False
     wanted: tuple[int, ...] = ()
+    working: tuple[int, ...] = ()
+    """The nodes on which it has caught up, in a sound store."""
 
 
 class ClusterSeen(Event, frozen=True):
-    """The cluster at one moment; `copies` is what the configuration demands of logs."""
+    """The cluster at one moment; the configuration demands `copies` of logs, and `replicas` of
+    partitions. `voters` are the members of the metadata store."""
 
     nodes: tuple[NodeSeen, ...]
     logs: tuple[LogSeen, ...]
     partitions: tuple[PartitionSeen, ...]
     copies: int
+    replicas: int = 0
+    voters: tuple[int, ...] = ()
 
     def line(self) -> Line:
         placement = " ".join(
             f"{p.partition}:{list(p.replicas)}>{p.leader}" for p in self.partitions
         )
         return "operator", "survey", f"replicas and leaders {placement}"
+
+
+@dataclass(frozen=True, slots=True)
+class DiskSeen:
+    """The disk of a host: for each log the number of stored batches, and the top directories."""
+
+    host: str
+    batches: tuple[tuple[int, int], ...]
+    directories: tuple[str, ...] = ()
+
+
+class DisksSeen(Event, frozen=True):
+    """The disks of all living nodes, after the last write of a client."""
+
+    disks: tuple[DiskSeen, ...]
+
+    def line(self) -> Line:
+        held = " ".join(f"{disk.host}:{dict(disk.batches)}" for disk in self.disks)
+        return "operator", "disks", f"batches of each log {held}"
 
 
 class QuietBegan(Event, frozen=True):

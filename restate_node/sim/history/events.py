@@ -412,7 +412,7 @@ class NodeEnded(Event, frozen=True):
 
 
 class CopyDamaged(Event, frozen=True):
-    """A fault has damaged data of a log server: a copy of a record, or the whole store."""
+    """A fault has damaged stored data: a copy of a record, or a whole store."""
 
     host: str
     what: str

@@ -11,7 +11,9 @@ from restate_node.protocol.log.quorum import FMajority, NodesetChecker
 from restate_node.protocol.log.read_cursor import Gap
 from restate_node.protocol.partition import tables
 from restate_node.roles.log_server import log_store
+from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.worker.leader import log_trimmer
+from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, Replay
 from restate_node.roles.worker.snapshots import transfer as snapshot_transfer
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
@@ -79,6 +81,16 @@ def data_loss_node_authoritative(
 def rot_unnoticed(*_: object) -> int:
     """Stored records are read back without a look at their checksums (L7)."""
     return 0
+
+
+@mutant(Bootstrap, "condemn")
+def damaged_store_stays(*_: object) -> None:
+    """A replica opens its damaged store again and again (C7)."""
+
+
+@mutant(LogServer, "delete")
+def missed_trim_is_kept(*_: object) -> None:
+    """A log server keeps the records of a segment that was trimmed while it was away (D1)."""
 
 
 @mutant(StoreGenerations, "is_behind")

@@ -79,7 +79,7 @@ async def set_configuration(desk: Desk) -> str:
         asked = rng.choice(copies)
         wanted.bifrost_provider.replication_property.replication_property = str(asked)
     elif choice == 1:
-        asked = rng.choice([1, 2, 3, INFEASIBLE])
+        asked = rng.choice([2 if desk.losses is Losses.REPLICA else 1, 2, 3, INFEASIBLE])
         wanted.partition_replication.replication_property = str(asked)
         recorder = desk.console.world.recorder
         recorder.add(ReplicasOrdered(recorder.now(), asked))

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from restate_node.roles.worker.replica.partition_store import store_path
+from restate_node.runtime.simulated.store_image import StoreImage
 from restate_node.sim.history.cluster import (
     ClusterSeen,
     LogSeen,
@@ -18,7 +20,9 @@ from restate_node.sim.history.cluster import (
 )
 from restate_node.sim.operating.console import Console, OperationRefused
 from restate_node.sim.world import World
+from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import Logs, ReplicatedSegment
+from restate_node.types.messages import processors
 from restate_node.types.messages.processors import ProcessorStatus, RunMode
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import EpochMetadata, PartitionTable
@@ -83,6 +87,8 @@ async def survey(console: Console) -> None:
             tuple(_logs(logs)),
             tuple(_partition(world, number, epoch) for number, epoch in epochs.items()),
             logs.configuration.replication.copies,
+            len(world.hosts) if table.replication is None else table.replication.copies,
+            _voters(world),
         )
     )
 
@@ -97,7 +103,22 @@ def leader_of(world: World, partition: int) -> int | None:
     return max(leaders)[1] if leaders else None
 
 
-def _replicas(world: World, partition: int) -> Iterator[tuple[int, ProcessorStatus]]:
+def working_replicas(world: World, partition: int) -> dict[int, StoreImage]:
+    """By node, the sound stores of the replicas that have caught up."""
+    found: dict[int, StoreImage] = {}
+    hosts = {me.id: life.host for life in world.lives if (me := life.node.cache.me)}
+    for node, status in _replicas(world, partition):
+        image = world.medium(hosts[node]).stores.get(store_path(status.partition))
+        if (
+            image
+            and not image.is_damaged
+            and status.replay_status is processors.ReplayStatus.ACTIVE
+        ):
+            found[node] = image
+    return found
+
+
+def _replicas(world: World, partition: int) -> Iterator[tuple[PlainNodeId, ProcessorStatus]]:
     for life in world.lives:
         me, worker = life.node.cache.me, life.node.partitions
         for status in worker.statuses() if worker else []:
@@ -150,4 +171,13 @@ def _partition(world: World, number: int, epoch: EpochMetadata) -> PartitionSeen
         node for node, status in _replicas(world, number) if status.planned_mode is RunMode.LEADER
     )
     replicas = tuple(sorted(epoch.replicas))
-    return PartitionSeen(number, replicas, leader, epoch.epoch, bound, wanted)
+    working = tuple(sorted(working_replicas(world, number)))
+    return PartitionSeen(number, replicas, leader, epoch.epoch, bound, wanted, working)
+
+
+def _voters(world: World) -> tuple[int, ...]:
+    servers = [life.node.metadata_server for life in world.lives]
+    replicas = [server.replica for server in servers if server and server.replica]
+    return tuple(
+        sorted({member for replica in replicas for member in replica.members.created_at_millis})
+    )

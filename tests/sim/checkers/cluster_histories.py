@@ -6,6 +6,8 @@ from dataclasses import replace
 
 from restate_node.sim.history.cluster import (
     ClusterSeen,
+    DiskSeen,
+    DisksSeen,
     LogSeen,
     NodeSeen,
     PartitionSeen,
@@ -120,6 +122,19 @@ def behind(*later: Event) -> list[Event]:
     return [acknowledged, *sorted(both, key=lambda event: event.at), WELL, *later]
 
 
+def redundant(*working: int, nodes=NODES, voters=(1, 2, 3), replicas: int = 2) -> list[Event]:
+    placed = replace(PLACED, working=working)
+    return [Healed(9.0), ClusterSeen(20.0, nodes, (LOG,), (placed,), 2, replicas, voters)]
+
+
+def disk(mode: str, log: int, batches: int, *directories: str) -> list[Event]:
+    return [rule(mode), DisksSeen(30.0, (DiskSeen("n1", ((log, batches),), directories),))]
+
+
+def written(*times: float) -> list[Event]:
+    return [*(PatchAcknowledged(at, "n1#1", 0, 8) for at in times), Healed(9.0), seen()]
+
+
 WELL = StatusSaid(20.0, healthy=True)
 
 GOOD: dict[str, list[list[Event]]] = {
@@ -204,6 +219,17 @@ GOOD: dict[str, list[list[Event]]] = {
         [*strained(), began(2, 105.0)],
         quiet(began(1, 60.0), began(2, 70.0)),
     ],
+    "C7": [
+        redundant(1, 2),
+        redundant(1, 2, nodes=with_node_3(is_there=False), voters=(1, 2), replicas=3),
+        redundant(1, 2, nodes=with_node_3(worker="draining"), replicas=3),
+    ],
+    "D1": [
+        disk("replica-set-only", 0, 2, "db"),
+        disk("replica-set-only", 900, 50),
+        disk("snapshot-only", 0, 50),
+    ],
+    "V4": [written(3.0, 11.0), written()],
 }
 
 BAD: dict[str, list[list[Event]]] = {
@@ -263,4 +289,12 @@ BAD: dict[str, list[list[Event]]] = {
         [Healed(9.0), seen(replace(PLACED, leader=None))],
     ],
     "C6": [strained(began(2, 95.0))],
+    "C7": [
+        redundant(1),
+        redundant(1, 3),
+        redundant(1, 2, replicas=3),
+        redundant(1, 2, voters=(1, 2)),
+    ],
+    "D1": [disk("replica-set-only", 0, 50), disk("none", 0, 1, "db-damaged")],
+    "V4": [written(3.0, 8.0)],
 }

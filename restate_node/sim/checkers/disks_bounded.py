@@ -1,0 +1,35 @@
+"""D1: disks hold only what the cluster needs, soon after its clients have stopped.
+
+No copies of partition stores are left over from transfers, snapshots and repairs. In a cluster that
+trims behind its replicas, each log server has only the last few batches of a partition's log. Other
+modes keep records for the snapshots that they retain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from restate_node.sim.checkers.checker import Checker
+from restate_node.sim.history.cluster import DisksSeen
+from restate_node.sim.history.events import DurabilityRule, History
+
+SECONDS_MAX = 30.0
+BATCHES_MAX = 4
+PARTITION_LOGS_MAX = 100
+TEMPORARY = ("db-", "pp-")
+
+
+def find(history: History) -> Iterator[str]:
+    seen, rule = history.last(DisksSeen), history.last(DurabilityRule)
+    if seen is None or rule is None:
+        return
+    for disk in seen.disks:
+        for directory in disk.directories:
+            if directory.startswith(TEMPORARY):
+                yield f"{disk.host} still has files in {directory} at {seen.at:.3f}s"
+        for log, count in disk.batches if rule.mode == "replica-set-only" else ():
+            if log < PARTITION_LOGS_MAX and count > BATCHES_MAX:
+                yield f"{disk.host} still has {count} batches of log {log} at {seen.at:.3f}s"
+
+
+CHECKER = Checker("D1", "disks hold neither trimmable records nor leftover stores, at rest", find)

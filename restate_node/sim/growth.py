@@ -1,0 +1,29 @@
+"""A cluster that grows late, as the manual describes it:
+
+n1 alone ─▶ it has trimmed its logs ─▶ the other hosts start ─▶ an operator raises the replication
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from restate_node.sim.history.events import Trimming
+from restate_node.sim.operating.operator import Operator
+from restate_node.sim.world import World
+
+LOOK_SECONDS: Final = 0.1
+
+
+async def grow(world: World, operator: Operator) -> None:
+    """Returns when the new replication is set. The new replicas have no stores yet."""
+    first, *others = world.hosts
+    world.start(first)
+    history, partitions = world.recorder.history, set(range(world.options.partitions))
+    while not partitions <= {trim.log for trim in history.of(Trimming)}:  # noqa: ASYNC110
+        await asyncio.sleep(LOOK_SECONDS)
+    for host in others:
+        world.start(host)
+    while not world.all_ready:  # noqa: ASYNC110 - virtual time
+        await asyncio.sleep(LOOK_SECONDS)
+    await operator.restore()

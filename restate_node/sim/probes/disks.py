@@ -1,0 +1,22 @@
+"""Records what the disks of the living nodes hold. It reads the media, and asks no node."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.sim.history.cluster import DiskSeen, DisksSeen
+from restate_node.sim.world import LOG_STORE, RECORDS, World
+
+
+def survey_disks(world: World) -> None:
+    """Record all of them at one moment."""
+    disks = tuple(_disk(world.medium(life.host)) for life in world.lives)
+    world.recorder.add(DisksSeen(world.recorder.now(), disks))
+
+
+def _disk(medium: SimMedium) -> DiskSeen:
+    rows = medium.stores[LOG_STORE].families[RECORDS]
+    logs = Counter(int.from_bytes(rows.key_at(index)[:4]) for index in range(len(rows)))
+    directories = {path.split("/")[0] for path in (*medium.files, *medium.stores) if "/" in path}
+    return DiskSeen(medium.host, tuple(sorted(logs.items())), tuple(sorted(directories)))
