@@ -213,10 +213,10 @@ def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
         await world.run("node-1", bifrost.seal(LogId(0), chain.tail.index, {}))
         await write_keys(world)
         logs = world.nodes["node-1"].cache.logs
-        await world.until(lambda: logs.value.chain(LogId(0)).segments[0].index > chain.tail.index)
+        await until(lambda: logs.value.chain(LogId(0)).segments[0].index > chain.tail.index)
         assert rows.get(first) is not None
         await start(world, 3, copies=2)
-        await world.until(lambda: rows.get(first) is None)
+        await until(lambda: rows.get(first) is None)
 
     run(scenario)
 
