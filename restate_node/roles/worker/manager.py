@@ -42,6 +42,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.roles.worker.snapshots.offers import Offers
 from restate_node.roles.worker.snapshots.taking import remove_leftovers
+from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
@@ -183,7 +184,11 @@ class PartitionManager:
 
     def _on_request_to_leader(self, _: Peer, request: Any, reply: Reply) -> None:
         requests = self._processor(request.partition).work.requests
-        HANDLERS[request.__class__](requests, request, reply)
+        try:
+            HANDLERS[request.__class__](requests, request, reply)
+        except StoreDamaged as error:
+            # This ends the term, and the caller repeats its request at the next leader.
+            raise RpcFailure(RpcCode.CONNECTION_LOST, str(error)) from None
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
         return await self._processor(request.partition).create_snapshot(request)
