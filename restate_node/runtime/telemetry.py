@@ -32,6 +32,22 @@ _COLOURS: Final[Mapping[str, str]] = {
     "info": "\x1b[32m",
 }
 _RESET: Final = "\x1b[0m"
+_EVENTS_WITH_ERROR: Final = frozenset((
+    "cannot accept connections; raise the limit of open files (ulimit -n)",
+    "certificate reload failed; the old certificates stay in use",
+    "connection setup failed",
+    "control plane method failed",
+    "control plane page failed",
+    "controller waiting for the metadata store",
+    "epoch metadata malformed",
+    "epoch metadata rejected",
+    "log store failed; no more stores are accepted",
+    "malformed request",
+    "metadata rejected",
+    "synced mark not written",
+    "task failed",
+))  # fmt: skip
+"""Release 0.2.0 gave the cause of these in the field `error`, which users' filters may match."""
 
 
 class LineFormat(Enum):
@@ -56,6 +72,7 @@ def configure(
         processors=[
             _Admission(admitted),
             structlog.contextvars.merge_contextvars,
+            _with_former_fields,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
@@ -81,6 +98,12 @@ def log_uncaught_exceptions() -> None:
     sys.excepthook = lambda _, error, __: report(error)
     sys.unraisablehook = lambda unraisable: report(unraisable.exc_value)
     threading.excepthook = lambda thrown: report(thrown.exc_value)
+
+
+def _with_former_fields(_: object, __: str, event: EventDict) -> EventDict:
+    if event.get("event") in _EVENTS_WITH_ERROR and "reason" in event:
+        event["error"] = event["reason"]
+    return event
 
 
 class _Output(structlog.PrintLogger):

@@ -103,3 +103,11 @@ def test_parts_have_levels_of_their_own() -> None:
     structlog.get_logger("restate_node.node").info("never seen")
     assert "DEBUG appends retried" in output.getvalue()
     assert "never seen" not in output.getvalue()
+
+
+def test_events_keep_the_fields_of_earlier_releases() -> None:
+    """Goal: filters of users keep working. How: an event whose cause was in `error`."""
+    output = io.StringIO()
+    configure(LineFormat.JSON, INFO, colours=False, output=output)
+    structlog.get_logger("test").warning("task failed", reason="why")
+    assert json.loads(output.getvalue()).items() >= {"reason": "why", "error": "why"}.items()
