@@ -1,6 +1,6 @@
 """`python -m benchmarks.operations`: what operators do to a running cluster, and what it costs.
 
-arguments ─▶ three nodes ─▶ snapshot + bootstrap | replication | trim ─▶ table, JSON
+arguments ─▶ three nodes ─▶ snapshot + bootstrap | replication | trim | rebuild ─▶ table, JSON
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from benchmarks.common.host import host_facts
 from benchmarks.common.workplace import workplace
 from benchmarks.operating.arguments import Arguments, parse
 from benchmarks.operating.figures import Figures
+from benchmarks.operating.rebuild_case import measure_rebuild
 from benchmarks.operating.replication_case import measure_replication
 from benchmarks.operating.snapshot_case import TransferPlan, measure_transfers
 from benchmarks.operating.trim_case import measure_trim
@@ -46,13 +47,13 @@ async def _measure_case(
 ) -> Sequence[Figures]:
     if case == "replication":
         return [await measure_replication(directory, arguments.rounds)]
+    plan = TransferPlan(arguments.stores, arguments.size_bytes, arguments.rounds, arguments.seconds)
+    if case == "rebuild":
+        return [await measure_rebuild(directory, plan, console.print)]
     async with cluster_world(directory, REPLICATION) as world:
         if case == "trim":
             console.print(f"trim: appending {arguments.records:,} records")
             return [await measure_trim(world, arguments.records)]
-        plan = TransferPlan(
-            arguments.stores, arguments.size_bytes, arguments.rounds, arguments.seconds
-        )
         return await measure_transfers(world, plan, console.print)
 
 

@@ -47,10 +47,20 @@ class LocalNodes:
 
     def start(self) -> None:
         """Start all nodes, without waiting."""
-        self._children = [
-            processes.start_program([*self._command, "--config-file", str(file)], self._log(place))
-            for file, place in zip(self._files, self.places, strict=True)
-        ]
+        self._children = [self._start(place) for place in self.places]
+
+    def _start(self, place: Place) -> subprocess.Popen[bytes]:
+        file = self._files[place.number - 1]
+        return processes.start_program(
+            [*self._command, "--config-file", str(file)], self.log(place)
+        )
+
+    @asynccontextmanager
+    async def stopped(self, place: Place) -> AsyncIterator[None]:
+        """Stop one node, and start it again afterwards, without waiting for it."""
+        await asyncio.to_thread(processes.stop, [self._children[place.number - 1]])
+        yield
+        self._children[place.number - 1] = self._start(place)
 
     async def stop(self) -> None:
         """SIGTERM, and wait; those that do not end are killed."""
@@ -74,7 +84,7 @@ class LocalNodes:
     async def _until(self, port: int, path: str, body: bytes, wanted: int) -> None:
         caller, said, give_up_at = Caller(port), "no answer", monotonic() + READY_WITHIN_S
         while monotonic() < give_up_at:
-            self._check_lives()
+            self.check_lives()
             try:
                 async with asyncio.timeout(READY_WITHIN_S / 4):
                     status, answer = await caller.post(path, body)
@@ -89,12 +99,14 @@ class LocalNodes:
             await asyncio.sleep(PAUSE_S)
         raise WorldFailed(f"{path} is not answered as it should be: {said}")
 
-    def _check_lives(self) -> None:
+    def check_lives(self) -> None:
+        """Raises WorldFailed if a node has ended."""
         for child, place in zip(self._children, self.places, strict=True):
             if child.poll() is not None:
-                raise WorldFailed(f"{place.name} ended: see {self._log(place)} (with --keep)")
+                raise WorldFailed(f"{place.name} ended: see {self.log(place)} (with --keep)")
 
-    def _log(self, place: Place) -> Path:
+    def log(self, place: Place) -> Path:
+        """The file with the output of a node."""
         return self._directory / f"{place.name}.log"
 
 

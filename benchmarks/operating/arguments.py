@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-CASES = ("snapshot", "replication", "trim")
+CASES = ("snapshot", "replication", "trim", "rebuild")
 STORES = ("s3", "file")
 MEBIBYTE = 1 << 20
 
@@ -49,7 +49,8 @@ def _parser() -> argparse.ArgumentParser:
         description="Measure what operators do to a running cluster, beside plain copies of the "
         "same bytes. Three nodes are started on this machine and removed afterwards.",
         epilog="cases: snapshot = snapshots of a partition, and replicas started from them; "
-        "replication = log replication 1 to 2 under load; trim = disk that a trim gives back",
+        "replication = log replication 1 to 2 under load; trim = disk that a trim gives back; "
+        "rebuild = a damaged replica gets its store from another one",
     )
     add = parser.add_argument
     add("--case", action="append", default=[], choices=CASES, help="only this one; repeatable")

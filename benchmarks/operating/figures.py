@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
+from operator import attrgetter
 from statistics import median
 
 from benchmarks.common.measurement import MEGABYTE
@@ -199,7 +200,83 @@ class TrimFigures:
         return {"case": "trim", **asdict(self), "share_back": round(self.share_back, 3)}
 
 
-Figures = TransferFigures | ReplicationFigures | TrimFigures
+@dataclass(frozen=True, slots=True)
+class Rebuild:
+    """One rebuild. Its times begin when the node has found the damage."""
+
+    received_s: float
+    """Until the new store is verified, synced and in its place."""
+    rebuilt_s: float
+    """Until the replica has caught up, and has deleted the damaged store."""
+    processor_s: float
+    """Of sender and receiver, until the store is received."""
+    sender_mb: float
+    receiver_mb: float
+    calls_per_s: float
+    """Until the store is received."""
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildRound:
+    """Plain copies and a rebuild in an idle cluster, then a rebuild under load."""
+
+    plain_s: float
+    hashed_s: float
+    idle: Rebuild
+    calls_alone_per_s: float
+    loaded: Rebuild
+
+    @property
+    def times_hashed(self) -> float:
+        """The idle transfer's time, as a multiple of that of a plain copy with SHA-256."""
+        return self.idle.received_s / self.hashed_s
+
+    @property
+    def calls_kept(self) -> float:
+        """The rate of calls during the transfer, as a share of the rate before it."""
+        return self.loaded.calls_per_s / self.calls_alone_per_s
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildFigures:
+    """A damaged replica gets its store from the leader."""
+
+    size_bytes: int
+    rounds: tuple[RebuildRound, ...]
+
+    def lines(self) -> list[Line]:
+        """Time, memory and calls."""
+        of = self._spread
+        rows = [
+            ("idle: received after", of("idle.received_s", "s"), f"{of('plain_s', 's')} plain"),
+            ("… × copy with SHA-256", of("times_hashed", "×"), of("hashed_s", "s"), "≤ 2 ×"),
+            ("… caught up after", of("idle.rebuilt_s", "s")),
+            ("… processor time", of("idle.processor_s", "s")),
+            ("… extra memory, sender", of("idle.sender_mb", "MB", 0)),
+            ("… extra memory, receiver", of("idle.receiver_mb", "MB", 0)),
+            ("load: received after", of("loaded.received_s", "s")),
+            ("… caught up after", of("loaded.rebuilt_s", "s")),
+            ("… calls kept", of("calls_kept", "%", 0), of("calls_alone_per_s", "/s", 0), "≥ 70 %"),
+        ]
+        return [Line(f"rebuild of {self.size_bytes / MEGABYTE:,.0f} MB", *row) for row in rows]
+
+    def _spread(self, attribute: str, unit: str, digits: int = 1) -> str:
+        """The median of the rounds, and the lowest and highest."""
+        scale, form = 100 if unit == "%" else 1, f".{digits}f"
+        found = [float(attrgetter(attribute)(one)) * scale for one in self.rounds]
+        return f"{median(found):{form}} {unit} ({min(found):{form}}–{max(found):{form}})"
+
+    def as_json(self) -> dict[str, object]:
+        """Plain values, for `--json`."""
+        return {
+            "case": "rebuild",
+            "times_hashed": round(median(one.times_hashed for one in self.rounds), 3),
+            "calls_kept": round(median(one.calls_kept for one in self.rounds), 3),
+            **asdict(self),
+        }
+
+
+Figures = TransferFigures | ReplicationFigures | TrimFigures | RebuildFigures
 
 
 def _percent(share: float) -> str:

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Iterator
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from random import Random
 
+from benchmarks.calling.grown_stores import add_history
 from restate_node.node.node import Node
 from restate_node.node.start_roles import services_of
 from restate_node.protocol.partition import tables
@@ -105,6 +108,18 @@ class FilledPartition:
             else:
                 break
         self.size_bytes += transaction.size_bytes
+
+
+async def fill_stopped(home: Path, size_bytes: int) -> None:
+    """Add random state to the only partition of a stopped node. Its applied LSN stays."""
+    numbers = count()
+
+    def state(_: int, rng: Random) -> Iterator[tables.Mutation]:
+        # Rows in the order of their keys leave no compactions that would disturb a measurement.
+        owner = tables.StateOwner(1, "Filled", f"{next(numbers):016d}")
+        yield tables.write_state(owner, "value", rng.randbytes(VALUE_BYTES))
+
+    await add_history(home, 1, state, size_bytes // VALUE_BYTES)
 
 
 def repository_of(node: Node, objects: ObjectStore, prefix: str) -> SnapshotRepository:

@@ -13,12 +13,13 @@ import asyncio
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from time import perf_counter, thread_time
 
+import psutil
+
 from benchmarks.common.measurement import MEGABYTE
-from benchmarks.common.processes import resident_bytes
 
 TICK_S = 0.005
 LOOK_S = 0.02
@@ -39,14 +40,14 @@ class Strain:
 @contextmanager
 def straining() -> Iterator[Strain]:
     """Watch this process and the running loop for as long as the context lasts."""
-    strain, ticker, memory = Strain(), _Ticker(), _Memory()
+    strain, ticker, memory = Strain(), _Ticker(), MemoryWatch(os.getpid())
     ticker.start()
     memory.start()
     try:
         yield strain
     finally:
         ticker.stop()
-        strain.memory_mb = memory.stop() / MEGABYTE
+        strain.memory_mb = memory.stop()
         strain.late_ms = ticker.late_s * 1000
         strain.busy_ms = ticker.busy_s * 1000
 
@@ -73,20 +74,25 @@ class _Ticker:
         self.start()
 
 
-class _Memory:
-    def __init__(self) -> None:
-        self._before = self._highest = resident_bytes(os.getpid())
+class MemoryWatch:
+    """The resident memory of one process, without its children."""
+
+    def __init__(self, process_id: int) -> None:
+        self._process = psutil.Process(process_id)
+        self._before = self._highest = self._process.memory_info().rss
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._look, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
-    def stop(self) -> int:
+    def stop(self) -> float:
+        """Returns the highest growth in megabytes."""
         self._stopped.set()
         self._thread.join()
-        return self._highest - self._before
+        return (self._highest - self._before) / MEGABYTE
 
     def _look(self) -> None:
-        while not self._stopped.wait(LOOK_S):
-            self._highest = max(self._highest, resident_bytes(os.getpid()))
+        with suppress(psutil.Error):
+            while not self._stopped.wait(LOOK_S):
+                self._highest = max(self._highest, self._process.memory_info().rss)

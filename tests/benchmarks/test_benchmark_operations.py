@@ -13,11 +13,16 @@ from rich.console import Console
 
 from benchmarks.operating.arguments import CASES, STORES, parse
 from benchmarks.operating.figures import (
+    Rebuild,
+    RebuildFigures,
+    RebuildRound,
     ReplicationFigures,
     TransferFigures,
     TransferRound,
     TrimFigures,
 )
+from benchmarks.operating.rebuild_case import measure_rebuild
+from benchmarks.operating.snapshot_case import TransferPlan
 from benchmarks.operating.strain import straining
 from benchmarks.operations import as_json, as_table
 from benchmarks.plain_copy import PlainCopy, plain_copy
@@ -95,6 +100,30 @@ def test_table_and_json() -> None:
     ]
     assert replication["reconfigured_s"] == [1.5, 2.5, 2.0]
     assert trim["share_back"] == 0.95
+
+
+def test_figures_of_rebuilds() -> None:
+    """Goal: time and calls are compared within a round, beside their aims. How: one round."""
+    idle, loaded = Rebuild(3.0, 3.5, 4.0, 6.0, 13.0, 0.0), Rebuild(17.0, 20.0, 30.0, 1, 1, 800.0)
+    found = RebuildFigures(1 << 30, (RebuildRound(1.0, 2.0, idle, 1000.0, loaded),))
+    lines = {line.figure: (line.measured, line.floor) for line in found.lines()}
+    assert lines["… × copy with SHA-256"] == ("1.5 × (1.5–1.5)", "≤ 2 ×")
+    assert lines["… calls kept"] == ("80 % (80–80)", "≥ 70 %")
+    assert lines["… extra memory, receiver"] == ("13 MB (13–13)", "")
+    (case,) = json.loads(as_json([found]))["cases"]
+    assert (case["times_hashed"], case["calls_kept"]) == (1.5, 0.8)
+    assert case["rounds"][0]["loaded"]["rebuilt_s"] == 20.0
+
+
+@pytest.mark.slow
+@pytest.mark.process
+async def test_real_nodes_rebuild_a_replica(tmp_path: Path) -> None:
+    """Goal: a store of RocksDB moves between processes while calls go on. How: the case, small."""
+    found = await measure_rebuild(tmp_path, TransferPlan((), 32 << 20, 1, 0.2), print)
+    (only,) = found.rounds
+    assert found.size_bytes >= 32 << 20
+    assert 0 < only.idle.received_s <= only.idle.rebuilt_s
+    assert only.loaded.calls_per_s > 0
 
 
 @pytest.mark.parametrize("what", ["copy", "hashed"])
