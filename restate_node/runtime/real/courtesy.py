@@ -10,6 +10,10 @@ time. Otherwise they have no limit.
     piece ─▶ since the last look, did the node ─┬─ little ─▶ go on
                                                 └─ much   ─▶ take turns, and rest after each
 
+A transfer between nodes passes through the loop, so at full speed it makes an idle node look busy.
+The slow pace reveals that, because the loop is idle then. After this only syncs count for
+`OWN_WORK_S`; otherwise such a transfer would rest for half of its time.
+
 Rejected: a lower priority of these threads. If such a thread holds the interpreter's lock and gets
 no processor, the loop has to wait for it, whatever the priority of the loop.
 
@@ -29,6 +33,7 @@ BUSY_SYNCS_PER_S: Final = 20.0
 BUSY_BYTES_PER_S_MAX: Final = 64 * 1024 * 1024
 LOOK_SECONDS_MIN: Final = 0.1
 """Shorter spans are ignored, because an idle node also works in bursts."""
+OWN_WORK_S: Final = 2.0
 
 
 class Courtesy:
@@ -47,6 +52,7 @@ class Courtesy:
         self._last_look = self._last_computed = 0.0
         self._syncs = self._last_syncs = 0
         self._is_busy = False
+        self._own_work_until = 0.0
 
     def observe(self, computed: Callable[[], float] | None = None) -> None:
         """Call this before the first piece of a file. It is cheap. `computed` returns how long the
@@ -75,7 +81,10 @@ class Courtesy:
                 total, syncs = computed(), self._syncs
                 share = (total - self._last_computed) / span
                 rate = (syncs - self._last_syncs) / span
-                self._is_busy = share > BUSY_SHARE or rate > BUSY_SYNCS_PER_S
+                computes = share > BUSY_SHARE and now >= self._own_work_until
+                was_busy, self._is_busy = self._is_busy, computes or rate > BUSY_SYNCS_PER_S
+                if was_busy and not self._is_busy and share <= BUSY_SHARE:
+                    self._own_work_until = now + OWN_WORK_S
                 self._last_look, self._last_computed, self._last_syncs = now, total, syncs
             return self._is_busy
 

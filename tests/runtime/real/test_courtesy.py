@@ -37,8 +37,9 @@ class Machine:
         self.rested_s += seconds
         self.pass_by(seconds)
 
-    def move(self, pieces: int) -> None:
+    def move(self, pieces: int, on_the_loop_s: float = 0.0) -> None:
         for _ in range(pieces):
+            self.computed_s += on_the_loop_s
             self.pass_by(0.005)
             self.courtesy.wait(PIECE_BYTES)
 
@@ -68,6 +69,19 @@ def test_a_loop_that_changes() -> None:
     before = machine.rested_s
     machine.move(100)
     assert machine.rested_s == before
+
+
+@pytest.mark.parametrize(("computing", "syncs_per_s"), [(0.4, 0), (0.0, 50)])
+def test_a_transfer_does_not_yield_to_itself(computing: float, syncs_per_s: int) -> None:
+    """Goal: a transfer between nodes, which uses the loop, is slow only beside other work. How: its
+    pieces take half of the loop's time; then other work begins.
+    """
+    machine = Machine()
+    machine.move(1000, on_the_loop_s=0.0025)
+    assert machine.rested_s < 0.1 * 1000 * 0.005
+    machine.computing, machine.syncs_per_s, machine.rested_s = computing, syncs_per_s, 0.0
+    machine.move(1000, on_the_loop_s=0.0025)
+    assert machine.rested_s >= (950 if syncs_per_s else 550) / 64
 
 
 def test_threads_rest_by_turns() -> None:
