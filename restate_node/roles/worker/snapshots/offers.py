@@ -1,8 +1,9 @@
 """Sends checkpoints of this node's partition stores to other replicas (`peers` receives them).
 
 A checkpoint consists of links, so the replica goes on meanwhile, and may even stop. The receiver
-asks for one piece at a time: that bounds the memory, and the disk slows the reads down while this
-node is busy. A checkpoint that gets no request for `IDLE_S_MAX` is deleted.
+asks for one piece at a time, and the sender reads one ahead: that bounds the memory, and the disk
+slows the reads down while this node is busy. A checkpoint that gets no request for `IDLE_S_MAX` is
+deleted.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ class Offer:
         self.is_closed = asyncio.Event()
         self._disk = disk
         self._file: tuple[Pieces, ContentDigest] | None = None
+        self._ahead: CheckpointPiece | StoreError | None = None
         self._busy = asyncio.Lock()
 
     async def read(self, number: int) -> CheckpointPiece:
@@ -54,13 +56,27 @@ class Offer:
             if number != self.requests or not self.unread:
                 raise RpcFailure(RpcCode.FORBIDDEN, f"piece {number} is not the next one")
             self.requests += 1
-            if self._file is None:
-                self._file = self.directory.read(self.unread[0]), ContentDigest()
-            piece = await self._disk.in_thread(partial(_next_piece, *self._file))
+            piece, self._ahead = self._ahead or await self._load(), None
+            if isinstance(piece, StoreError):
+                raise piece
             if piece.sha256 is not None:
                 self._file = None
                 self.unread.popleft()
             return piece
+
+    async def read_ahead(self) -> None:
+        """Read and hash the next piece while the last one travels."""
+        async with self._busy:
+            if self._ahead is None and self.unread:
+                self._ahead = await self._load()
+
+    async def _load(self) -> CheckpointPiece | StoreError:
+        try:
+            if self._file is None:
+                self._file = self.directory.read(self.unread[0]), ContentDigest()
+            return await self._disk.in_thread(partial(_next_piece, *self._file))
+        except StoreError as error:
+            return error
 
     async def delete(self) -> None:
         async with self._busy:
@@ -125,10 +141,12 @@ class Offers:
         if (offer := self._offers.get(request.checkpoint)) is None:
             raise RpcFailure(RpcCode.FORBIDDEN, "the checkpoint is no longer kept")
         try:
-            return await offer.read(request.number)
+            piece = await offer.read(request.number)
         except StoreError as error:
             offer.is_closed.set()
             raise RpcFailure(RpcCode.FAILED, str(error)) from None
+        self._context.tasks.spawn(TaskKind.BACKGROUND, "checkpoint piece", offer.read_ahead())
+        return piece
 
     def _close(self, _: Peer, request: CloseCheckpoint, reply: Reply) -> None:
         if (offer := self._offers.get(request.checkpoint)) is not None:

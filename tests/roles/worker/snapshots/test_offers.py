@@ -1,0 +1,42 @@
+"""A checkpoint that a peer reads, on a real disk."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from pathlib import Path
+
+import pytest
+
+from restate_node.roles.worker.snapshots.offers import Offer
+from restate_node.runtime.ports import FILE_PIECE_BYTES_MAX, StoreError
+from restate_node.runtime.real.disk import RealDisk
+from restate_node.types.messages.checkpoints import CheckpointPiece
+
+
+@pytest.mark.parametrize("reads_ahead", [0, 1, 2])
+async def test_reading_ahead_changes_no_answer(tmp_path: Path, reads_ahead: int) -> None:
+    """Goal: each request gets its own piece or error. How: two pieces, an empty file, and a file
+    that is gone, with different numbers of reads in between.
+    """
+    content = os.urandom(FILE_PIECE_BYTES_MAX + 1)
+    (tmp_path / "offer").mkdir()
+    (tmp_path / "offer/long").write_bytes(content)
+    (tmp_path / "offer/empty").touch()
+    offer = Offer(RealDisk(tmp_path), "offer")
+    offer.unread.extend(["long", "empty", "gone"])
+    expected = [
+        CheckpointPiece(content[:-1]),
+        CheckpointPiece(content[-1:]),
+        CheckpointPiece(b"", hashlib.sha256(content).hexdigest()),
+        CheckpointPiece(b"", hashlib.sha256().hexdigest()),
+    ]
+    for number, piece in enumerate(expected):
+        assert await offer.read(number) == piece
+        for _ in range(reads_ahead):
+            await offer.read_ahead()
+    with pytest.raises(StoreError, match="gone"):
+        await offer.read(len(expected))
+    await offer.delete()
+    await offer.read_ahead()
+    assert not (tmp_path / "offer").exists()
