@@ -43,7 +43,9 @@ class AutoImprovement:
         metadata: MetadataCache,
         rng: Random,
         full_disks: Callable[[], Collection[PlainNodeId]] = tuple,
+        dead: Callable[[], Collection[PlainNodeId]] = tuple,
     ) -> None:
+        self._dead = dead
         self._bifrost = bifrost
         self._metadata = metadata
         self._rng = rng
@@ -51,6 +53,11 @@ class AutoImprovement:
         self._logs: set[LogId] = set()
         self._added = Watch(None)
         self.events: deque[tuple[LogId, DecisionEvent]] = deque(maxlen=DECISION_EVENTS_MAX)
+
+    @property
+    def logs(self) -> frozenset[LogId]:
+        """The logs that this node writes."""
+        return frozenset(self._logs)
 
     def events_of(self, log: LogId) -> list[DecisionEvent]:
         """The changes that this node made to a log, oldest first."""
@@ -106,7 +113,8 @@ class AutoImprovement:
         if chain is None or me is None:
             return None
         logs, nodes = self._metadata.logs.value, self._metadata.nodes.value
-        decision = judge_log(log, chain, logs.configuration, nodes, me, self._full_disks())
+        full, dead = self._full_disks(), self._dead()
+        decision = judge_log(log, chain, logs.configuration, nodes, me, full, dead)
         return decision if isinstance(decision, ReconfigureLog) else None
 
     async def _improve(self, log: LogId, decision: ReconfigureLog) -> bool:

@@ -382,6 +382,7 @@ class Bifrost:
             previous=_former_nodeset(chain),
             own=me.id,
             full=self._full_disks(),
+            dead=self._provider.dead,
         )
         if request.nodeset:
             return ReplicatedParams(

@@ -19,6 +19,7 @@ from restate_node.bifrost.chain_keeper import ChainKeeper
 from restate_node.bifrost.failover import Failover, alive_in
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
+from restate_node.bifrost.segment_mover import SegmentMover
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node import start_roles
@@ -145,10 +146,17 @@ def _start_log(node: BareNode, membership: Membership) -> LogParts:
         backoff,
         membership.full_disks,
     )
-    improvement = AutoImprovement(bifrost, node.cache, node.ports.stream(), membership.full_disks)
+    improvement = AutoImprovement(
+        bifrost, node.cache, node.ports.stream(), membership.full_disks, lambda: provider.dead
+    )
+    mover = SegmentMover(
+        node.cache, keeper, node.fabric, improvement, membership, node.ports.stream()
+    )
     failover = Failover(membership, provider, node.fabric)
     node.tasks.spawn(TaskKind.BIFROST, "chain keeper", keeper.run())
     node.tasks.spawn(TaskKind.BIFROST, "log fail-over", failover.run())
+    moving = mover.run(follows_replication=not options.disable_auto_improvement)
+    node.tasks.spawn(TaskKind.BIFROST, "segment mover", moving)
     if not options.disable_auto_improvement:
         node.tasks.spawn(TaskKind.BIFROST, "log improvement", improvement.run())
     return LogParts(bifrost, provider, improvement)

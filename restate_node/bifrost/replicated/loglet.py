@@ -90,6 +90,7 @@ class ReplicatedLoglet:
         self._proven_end: LogletTail | None = None
         self._prefer_own = True
         self._patience = ReadPatience(READ_TIMEOUT_S)
+        self.params = nodes.params
         self.id = nodes.params.loglet_id
         self.keeps_order = self.tells_tail = sequencer is not None
         self.known_tail = self._remote_tail if sequencer is None else sequencer.known_tail

@@ -12,7 +12,7 @@ from random import Random
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log.chains import ReplicatedParams
+from restate_node.types.log.chains import ProviderKind, ReplicatedParams
 from restate_node.types.nodes import StorageState
 
 
@@ -41,6 +41,16 @@ class LogletNodes:
             params = self.params
             self._checker = NodesetChecker(params.nodeset, nodes, params.replication)
         return self._checker
+
+    @property
+    def lowered(self) -> NodesetChecker | None:
+        """The quorums under the cluster's replication, if the loglet's own demands more."""
+        configuration, params = self._metadata.logs.value.configuration, self.params
+        wanted = configuration.replication
+        is_lower = not wanted.survives_as_much_as(params.replication)
+        if configuration.kind is not ProviderKind.REPLICATED or not is_lower:
+            return None
+        return NodesetChecker(params.nodeset, self._metadata.nodes.value, wanted)
 
     @property
     def members(self) -> tuple[PlainNodeId, ...]:

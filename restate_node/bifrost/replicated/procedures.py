@@ -116,7 +116,8 @@ class Procedures:
                         await self._wait_for(tail)
                 case Undecided():
                     raise LogletUnavailable(
-                        f"too few log servers of loglet {self._name} answered to find its tail"
+                        f"too few log servers of loglet {self._name} answered to find its tail; "
+                        "start more of them, or lower the log replication of the cluster"
                     )
                 case _:
                     assert_never(decision)
@@ -145,6 +146,8 @@ class Procedures:
         """Trim on a write quorum. If the writable log servers are too few for one, trim on all of
         them. Raises LogletUnavailable.
         """
+        if not self._nodes.members:
+            return trim_point  # all were disabled or removed, so no record is left to delete
         trimmed: set[PlainNodeId] = set()
         request = TrimLoglet(self._loglet, trim_point, known_tail)
         async for node, answer in self._ask_all(request, Trimmed):
@@ -178,7 +181,7 @@ class Procedures:
     async def _tail_round(self, checker: NodesetChecker) -> TailDecision:
         """Run one round. Returns early when further answers cannot change the decision."""
         nodes = self._nodes
-        tally = TailTally(checker, nodes.all_provisioning, nodes.under_repair)
+        tally = TailTally(checker, nodes.all_provisioning, nodes.under_repair, nodes.lowered)
         decision = tally.decide()
         if isinstance(decision, Open):
             return decision
@@ -207,6 +210,8 @@ class Procedures:
         order = tuple(self._nodes.reading_order(self._rng))
         nodeset = self._nodes.params.nodeset
         writable = (*(n for n in nodeset if n in checker.writable), *self._nodes.under_repair)
+        if needed.only is not None:
+            writable = tuple(node for node in writable if node in needed.only)
         scope = RepairScope(checker, order, writable, needed.is_proven)
         decision = plan_repair(scope, digests, first, tail)
         match decision:

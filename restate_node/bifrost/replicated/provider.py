@@ -84,9 +84,13 @@ class ReplicatedProvider:
         fabric.router.on(GetSequencerState, self._on_get_sequencer_state)
 
     def loglet(self, params: ReplicatedParams) -> ReplicatedLoglet:
-        """Return the loglet, with a `LocalSequencer` if this process is its sequencer."""
+        """Return the loglet, with a `LocalSequencer` if this process is its sequencer.
+
+        A segment that has moved gets a new loglet. Its sequencer keeps the former nodeset, which is
+        the one that was sealed.
+        """
         loglet = self._loglets.get(params.loglet_id)
-        if loglet is None:
+        if loglet is None or (loglet.params is not params and loglet.params != params):
             nodes = LogletNodes(params, self._metadata, lambda: self.repairs_own_server)
             sequencer = self._sequencer(nodes)
             loglet = ReplicatedLoglet(
@@ -103,6 +107,11 @@ class ReplicatedProvider:
         """Records committed by the sequencers of this process."""
         tails = (sequencer.known_tail.value.offset for sequencer in self._sequencers.values())
         return sum(tail - OLDEST_OFFSET for tail in tails)
+
+    @property
+    def dead(self) -> frozenset[PlainNodeId]:
+        """The nodes that the failure detector considers dead."""
+        return self._dead
 
     def suspect(self, dead: frozenset[PlainNodeId]) -> None:
         """Set the nodes that the failure detector considers dead."""

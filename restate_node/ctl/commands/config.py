@@ -81,7 +81,8 @@ async def set_configuration(
     """Change the configuration, after showing the difference and asking for confirmation.
 
     The cluster then moves logs and partitions as needed. Without --force, the command refuses a
-    replication that the nodes cannot satisfy, because logs would stop.
+    replication that the living nodes cannot satisfy, because logs would stop. If they have stopped,
+    a lower log replication lets them continue.
 
     Examples:
       restatectl config set --log-replication 2 --partition-replication 2
@@ -127,9 +128,11 @@ async def _change(
     plan = await session.cluster.try_if_supported(
         OperatorSvc.PlanConfiguration, request, Role.ADMIN
     )
+    if force and plan is not None and plan.forcible:
+        lines = (*lines, "", f"Warning: {plan.refusal}")
     if dry_run:
         blocks = (*lines, *_plan_blocks(plan), "", "Dry run: nothing was changed.")
-        return outcome_report("dry-run", after, plan, blocks)
+        return outcome_report("dry-run", after, plan, blocks, force=force)
     session.show(*lines, "", "")
     refuse(plan, force=force)
     session.require("Apply changes?")
@@ -147,6 +150,8 @@ def outcome_report(
     configuration: ClusterConfiguration,
     plan: PlanConfigurationResponse | None,
     blocks: tuple[Block, ...],
+    *,
+    force: bool = False,
 ) -> Report:
     """The report of `config set`. A dry run fails if the change would be refused."""
     document: Json = {
@@ -154,19 +159,19 @@ def outcome_report(
         "configuration": configuration_document(configuration),
         "plan": None if plan is None else _plan_document(plan),
     }
-    refused = plan is not None and plan.HasField("refusal") and outcome == "dry-run"
-    problems = (_refusal(plan),) if refused and plan is not None else ()
-    return Report(document, blocks, problems)
+    refusal = _refusal(plan, force=force) if outcome == "dry-run" else None
+    return Report(document, blocks, () if refusal is None else (refusal,))
 
 
 def refuse(plan: PlanConfigurationResponse | None, *, force: bool) -> None:
     """Raise CtlError if the cluster would refuse the change."""
+    if (refusal := _refusal(plan, force=force)) is not None:
+        raise CtlError(f"{refusal}. Nothing was changed")
+
+
+def _refusal(plan: PlanConfigurationResponse | None, *, force: bool) -> str | None:
     if plan is None or not plan.HasField("refusal") or (plan.forcible and force):
-        return
-    raise CtlError(f"{_refusal(plan)}. Nothing was changed")
-
-
-def _refusal(plan: PlanConfigurationResponse) -> str:
+        return None
     return f"{plan.refusal}{'; --force sets it all the same' if plan.forcible else ''}"
 
 

@@ -6,6 +6,7 @@
                 tail below the base      -> followed         always with the tail's index plus one
     SealLog     a marker at the tail LSN, with the index of the segment that it closes
     TrimLog     removes segments wholly at or below the trim point, but never the last one
+    MoveSegment gives an ended segment another nodeset and replication (`segment_moves`)
 
 An edit names the tail index that its author has seen. If another node has already changed the
 chain, the result is SegmentMismatch with the current tail, and the author uses that. A batch of
@@ -87,7 +88,16 @@ class TrimLog:
     trim_point: Lsn
 
 
-Edit: TypeAlias = AddLog | ExtendLog | SealLog | TrimLog
+@dataclass(frozen=True, slots=True)
+class MoveSegment:
+    """Replace the parameters of an ended segment, if it still has the `former` ones."""
+
+    log: LogId
+    former: ReplicatedParams
+    params: ReplicatedParams
+
+
+Edit: TypeAlias = AddLog | ExtendLog | SealLog | TrimLog | MoveSegment
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +182,8 @@ def edit_chain(chain: Chain | None, edit: Edit) -> EditOutcome:
             return _seal(chain, edit)
         case TrimLog():
             return _trim(chain, edit.trim_point)
+        case MoveSegment():
+            return _move(chain, edit)
         case _:
             assert_never(edit)
 
@@ -226,6 +238,16 @@ def _trim(chain: Chain, trim_point: Lsn) -> EditOutcome:
     while first < last and chain.segments[first + 1].base_lsn <= trim_point + 1:
         first += 1
     return Edited(Chain(chain.segments[first:])) if first else Unchanged(chain)
+
+
+def _move(chain: Chain, edit: MoveSegment) -> EditOutcome:
+    assert edit.params.loglet_id == edit.former.loglet_id, "a segment keeps its loglet"
+    for position, segment in enumerate(chain.segments[:-1]):
+        if isinstance(segment, ReplicatedSegment) and segment.params == edit.former:
+            moved = replace(segment, params=edit.params, origin=None)
+            before, after = chain.segments[:position], chain.segments[position + 1 :]
+            return Edited(Chain((*before, moved, *after)))
+    return SegmentMismatch(chain.tail)
 
 
 def _ending_in(chain: Chain, segment: Segment) -> Chain:

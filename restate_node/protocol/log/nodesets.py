@@ -9,7 +9,10 @@ without counters. With zones or regions, every domain of the largest named scope
 number of members, or all that it has. So the loss of any domain has the same effect.
 
 Candidates are log servers in storage state read-write. Those with a full disk are left out if the
-others can form a write quorum. Invariants: the result contains a write quorum. The same input gives
+others can form a write quorum. Dead ones usually come back, so they may be members. They are left
+out if the segment would need them: it would stop the log, and no command could replace it.
+
+Invariants: the living members are a write quorum and an f-majority. The same input gives
 the same nodeset, also if that nodeset is passed as the previous one.
 
 Used by all code that extends a chain, and by `protocol.log.placement`.
@@ -25,7 +28,7 @@ from typing import TypeAlias
 import xxhash
 
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.types.ids import LogId, PlainNodeId
+from restate_node.types.ids import LogId, PlainNodeId, nodes_text
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration
 
@@ -63,22 +66,46 @@ def select_nodeset(
     own: PlainNodeId | None = None,
     excluded: Collection[PlainNodeId] = (),
     full: Collection[PlainNodeId] = (),
+    dead: Collection[PlainNodeId] = (),
 ) -> NodesetChoice:
     """Choose the nodeset for the next segment of `log`. Size target 0 means the size that the
     replication needs. `full` are nodes whose disk is full.
     """
-    if full:
-        others = select_nodeset(
-            log,
-            replication,
-            nodes,
-            size_target=size_target,
-            previous=previous,
-            own=own,
-            excluded={*excluded, *full},
-        )
-        if isinstance(others, Nodeset):
-            return others
+
+    def select(without: Collection[PlainNodeId]) -> NodesetChoice:
+        return _select(log, replication, nodes, size_target, previous, own, {*excluded, *without})
+
+    for avoided in (full, (*full, *dead), ()):
+        choice = select(avoided)
+        if isinstance(choice, Nodeset) and _works(choice, replication, nodes, dead):
+            return choice
+    choice = select(dead)
+    if isinstance(choice, CannotPlace) and isinstance(select(()), Nodeset):
+        return CannotPlace(f"while {nodes_text(dead)} cannot be reached, {choice.reason}")
+    return choice
+
+
+def _works(
+    nodeset: Nodeset,
+    replication: ReplicationProperty,
+    nodes: NodesConfiguration,
+    dead: Collection[PlainNodeId],
+) -> bool:
+    """Whether the living members can store records, and seal the segment."""
+    quorum = NodesetChecker(nodeset.nodes, nodes, replication)
+    living = quorum.members.difference(dead)
+    return quorum.write_quorum(living) and quorum.f_majority(living).passed
+
+
+def _select(
+    log: LogId,
+    replication: ReplicationProperty,
+    nodes: NodesConfiguration,
+    size_target: int,
+    previous: Collection[PlainNodeId],
+    own: PlainNodeId | None,
+    excluded: Collection[PlainNodeId],
+) -> NodesetChoice:
     candidates = [
         node
         for node in nodes.log_servers()

@@ -9,7 +9,8 @@ the new nodeset is at least as large, or if the current one includes a log serve
 read-write, or has too few members whose disks are not full. The second rule matters when an
 operator drains one of three log servers: the log continues on the other two, instead of writing to
 the server that is being drained. The new nodeset always satisfies the replication property;
-otherwise nothing changes.
+otherwise nothing changes. Nor does it while too many members are dead to complete a seal: the log
+may still take appends, and half a seal would stop it.
 
 A log that an operator has sealed stays sealed until the next append. A log that readers have closed
 because it had no writer (`types.log.chains.CLOSED_FOR_READERS`) is reopened as soon as possible.
@@ -27,6 +28,7 @@ from typing import TypeAlias
 
 from restate_node.protocol.disk_space import disks_blocking_log
 from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, select_nodeset
+from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.log.chains import (
     Chain,
@@ -66,6 +68,7 @@ def judge_log(
     nodes: NodesConfiguration,
     me: GenerationalNodeId,
     full: Collection[PlainNodeId] = (),
+    dead: Collection[PlainNodeId] = (),
 ) -> LogDecision:
     """Check the tail of a log. `me` is this node, which leads the log's partition. `full` are nodes
     whose disk is full.
@@ -76,6 +79,8 @@ def judge_log(
     if isinstance(tail, SealMarker) and tail.is_by_order:
         return Keep("the log is sealed until the next append")
     params = tail.params if isinstance(tail, ReplicatedSegment) else None
+    if params is not None and (missed := _missed_for_seal(params, nodes, dead)):
+        return Keep(f"the segment cannot be sealed without {nodes_text(missed)}")
     chosen = select_nodeset(
         log,
         configuration.replication,
@@ -84,6 +89,7 @@ def judge_log(
         previous=() if params is None else params.nodeset,
         own=me.id,
         full=full,
+        dead=dead,
     )
     if isinstance(chosen, CannotPlace):
         return Keep(chosen.reason)
@@ -93,6 +99,15 @@ def judge_log(
     if reason is None:
         return Keep("no better placement exists")
     return ReconfigureLog(configuration.replication, chosen.nodes, reason)
+
+
+def _missed_for_seal(
+    params: ReplicatedParams, nodes: NodesConfiguration, dead: Collection[PlainNodeId]
+) -> frozenset[PlainNodeId]:
+    """The dead members, if the others are no f-majority."""
+    quorum = NodesetChecker(params.nodeset, nodes, params.replication)
+    missed = quorum.members.intersection(dead)
+    return frozenset() if quorum.f_majority(quorum.members - missed).passed else missed
 
 
 def _cause(

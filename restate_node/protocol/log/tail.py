@@ -12,7 +12,8 @@ log servers:
                                      - else, if a write quorum
                                        answered, or all writable
                                        ones are too few for one
-                                       and answered                 NeedsRepair(global tail, T)
+                                       and answered, or enough
+                                       for a lowered replication    NeedsRepair(global tail, T)
     some              f-majority     (a seal was left half done)    SealFirst
                       in all
     none              f-majority     of all
@@ -44,6 +45,12 @@ copy. There are two separate questions:
   write quorum, the repair stores on all of them, because more copies are impossible. Silence does
   not relax this rule: a writable member MUST answer and take its copies. Otherwise it would return
   as a complete member, and a record would have fewer copies than there are members to store it.
+
+**A lowered replication** answers only the second question. Example: three copies on [N1, N2, N3],
+N3 is silent, and the operator has set the replication of the cluster to two. The last records then
+need no more copies than the next ones will get. The repair stores them on all writable members that
+answered, if these satisfy the new replication. The proof of the tail still uses the loglet's own
+replication, under which its records were acknowledged.
 
 An *open* tail has no such exception: a record that may still be retried must not look committed.
 The search waits, seals the loglet, and decides again.
@@ -119,6 +126,8 @@ class NeedsRepair:
     tail: LogletOffset
     is_proven: bool = False
     """Nothing at or above the tail was or will be acknowledged, even if the copies fail."""
+    only: frozenset[PlainNodeId] | None = None
+    """Under a lowered replication: copies on all of these are enough."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,15 +150,26 @@ TailDecision: TypeAlias = Undecided | Open | Sealed | NeedsRepair | SealFirst | 
 class TailTally:
     """Counts the answers of one search. A new answer replaces the node's former one."""
 
-    __slots__ = ("_all_provisioning", "_headers", "_quorum", "_repairable", "trim_point")
+    __slots__ = (
+        "_all_provisioning",
+        "_headers",
+        "_lowered",
+        "_quorum",
+        "_repairable",
+        "trim_point",
+    )
 
     def __init__(
         self,
         quorum: NodesetChecker,
         all_provisioning: bool = False,
         repairable: Collection[PlainNodeId] = (),
+        lowered: NodesetChecker | None = None,
     ) -> None:
-        """`all_provisioning` tells that no member of the nodeset was ever written to."""
+        """`all_provisioning` tells that no member of the nodeset was ever written to. `lowered` has
+        the quorums of the nodeset under the cluster's replication, if that demands less.
+        """
+        self._lowered = lowered
         self._quorum = quorum
         self._repairable = frozenset(repairable)
         self._all_provisioning = all_provisioning
@@ -198,6 +218,12 @@ class TailTally:
                 return SealFirst()  # all reliable members have answered, but some are not sealed
         if self._quorum.write_quorum(present):
             return NeedsRepair(committed, tail, is_proven)
+        takers = self._repairable.union(self._quorum.writable.intersection(self._headers))
+        if self._lowered is not None and self._lowered.write_quorum(takers):
+            if is_proven:
+                return NeedsRepair(committed, tail, is_proven, takers)
+            if self._quorum.proves(self._headers):
+                return SealFirst()
         return Undecided()
 
     def _open_tail(self) -> TailDecision:

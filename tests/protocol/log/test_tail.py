@@ -121,6 +121,39 @@ def test_no_write_quorum_left(
     assert tally.decide() == expected
 
 
+def only(*nodes: int) -> NeedsRepair:
+    return NeedsRepair(at(3), at(5), True, frozenset(map(PlainNodeId, nodes)))
+
+
+# Three copies on all nodes that are listed. The cluster's replication is in the second column.
+LOWERED: list[tuple[str, int, list[LogletInfo | None], TailDecision]] = [
+    ("equal tails", 2, [info(5, 3, SEALED), info(5, 3, SEALED), SILENT], only(1, 2)),
+    ("the highest tail counts", 2, [info(3, 3, SEALED), info(5, 3, SEALED), SILENT], only(1, 2)),
+    ("all that answer get copies", 1, [info(5, 3, SEALED), info(4, 3), SILENT], only(1, 2)),
+    ("too few for the lower one", 2, [info(5, 3, SEALED), SILENT, SILENT], Undecided()),
+    ("one copy", 1, [info(5, 3, SEALED), SILENT, SILENT], only(1)),
+    ("not while it is open", 2, [info(5, 3), info(5, 3), SILENT], WaitFor(at(5))),
+    ("the silent ones may have more", 2,
+     [info(5, 3, SEALED), info(5, 3, SEALED), SILENT, SILENT, SILENT], Undecided()),
+    ("all copies where they are possible", 2,
+     [info(5, 3, SEALED), info(3, 3, SEALED), info(3, 3, SEALED)], NeedsRepair(at(3), at(5), True)),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("name", "lowered", "said", "expected"), LOWERED, ids=[case[0] for case in LOWERED]
+)
+def test_a_lowered_replication(
+    name: str, lowered: int, said: list[LogletInfo | None], expected: TailDecision
+) -> None:
+    """Goal: it lowers the copies of the last records, never the proof of the tail. Method: rows."""
+    tally = TailTally(copies(len(said), 3), lowered=copies(len(said), lowered))
+    for number, reported in enumerate(said, start=1):
+        if reported is not None:
+            tally.add(PlainNodeId(number), reported)
+    assert tally.decide() == expected
+
+
 def test_copies_must_be_spread_over_zones() -> None:
     """Goal: the rule decides, not a count. Method: copies in two zones, two answers from one."""
     tally = TailTally(two_zones())

@@ -3,7 +3,7 @@
     wanted ─▶ allowed? ─▶ feasible? ─▶ partition table (compare-and-swap)
                                   └──▶ logs            (compare-and-swap)
 
-If the nodes of the cluster cannot satisfy a configuration, it is refused unless forced. Otherwise
+If the living nodes cannot satisfy a configuration, it is refused unless forced. Otherwise
 it would stop the logs or leave partitions without workers, without an error for the operator. Only
 changed values are checked, so that an operator can still improve a cluster that has lost nodes.
 
@@ -13,8 +13,10 @@ effect; the same request again completes it.
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Final, TypeAlias
 
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
@@ -22,9 +24,13 @@ from restate_node.cluster.metadata_errors import MetadataRejected, MetadataUnava
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
 from restate_node.protocol.placement import unplaceable
+from restate_node.roles.admin.controller.liveness import dead_in
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch
 from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
-from restate_node.types.ids import LogId, Version
+from restate_node.types.ids import LogId, PlainNodeId, Version, nodes_text
 from restate_node.types.log.chains import ProviderKind
+from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import NodesConfiguration
@@ -32,6 +38,11 @@ from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.partitions import decode_partition_table, encode_partition_table
 from restate_node.wire.storage_codec import CodecError
+
+RETURN_WAIT_S: Final = 2.0
+"""How long a refusal waits for the failure detector, which may not know yet that a node is back."""
+
+NodeStates: TypeAlias = Watch[Mapping[PlainNodeId, NodeLiveness]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,18 +53,20 @@ class ChangeRefusal:
     forcible: bool
 
 
-def refusal_of(metadata: MetadataCache, wanted: ClusterConfiguration) -> ChangeRefusal | None:
-    """Why the change is refused, or None."""
+async def refusal_of(
+    metadata: MetadataCache, wanted: ClusterConfiguration, states: NodeStates | None = None
+) -> ChangeRefusal | None:
+    """Why the change is refused, or None. Without `states`, all nodes count as living."""
     current = ClusterConfiguration.of(metadata.logs.value, metadata.partition_table.value)
     never = refused_change(current, wanted)
     if never is not None:
         return ChangeRefusal(never, forcible=False)
     nodes = metadata.nodes.value
-    reason = None
-    if wanted.provider != current.provider:
-        reason = infeasible_log_replication(wanted, nodes)
-    if reason is None and wanted.partition_replication != current.partition_replication:
-        reason = infeasible_partition_replication(wanted, nodes)
+    reason = _infeasible(current, wanted, nodes)
+    if reason is None and states is not None:
+        shortage = partial(_too_few_living, current, wanted, nodes)
+        await wait_at_most(RETURN_WAIT_S, states.until(lambda now: not shortage(dead_in(now))))
+        reason = shortage(dead_in(states.value))
     return None if reason is None else ChangeRefusal(reason, forcible=True)
 
 
@@ -63,12 +76,13 @@ async def change_configuration(
     wanted: ClusterConfiguration,
     *,
     force: bool = False,
+    states: NodeStates | None = None,
 ) -> None:
     """Write the changes; with `force` even infeasible ones. Raises GrpcError; safe to repeat.
 
     Cancellation-safe in each object: it has the old value or the new one.
     """
-    _check(refusal_of(metadata, wanted), force)
+    _check(await refusal_of(metadata, wanted, None if force else states), force)
     try:
         edits = {MetadataKind.PARTITION_TABLE: _edit_table, MetadataKind.LOGS: _edit_logs}
         for kind, edit in edits.items():
@@ -84,6 +98,29 @@ async def change_configuration(
         raise GrpcError(
             StatusCode.INTERNAL, f"the configuration was not changed: {error}"
         ) from None
+
+
+def _too_few_living(
+    current: ClusterConfiguration,
+    wanted: ClusterConfiguration,
+    nodes: NodesConfiguration,
+    dead: Collection[PlainNodeId],
+) -> str | None:
+    living = {node.id: node for node in nodes.members() if node.id not in dead}
+    reason = _infeasible(current, wanted, replace(nodes, nodes=living))
+    offline = [node.id for node in nodes.members() if node.id in dead]
+    return reason and f"while {nodes_text(offline)} cannot be reached, {reason}"
+
+
+def _infeasible(
+    current: ClusterConfiguration, wanted: ClusterConfiguration, nodes: NodesConfiguration
+) -> str | None:
+    reason = None
+    if wanted.provider != current.provider:
+        reason = infeasible_log_replication(wanted, nodes)
+    if reason is None and wanted.partition_replication != current.partition_replication:
+        reason = infeasible_partition_replication(wanted, nodes)
+    return reason
 
 
 def infeasible_log_replication(

@@ -31,3 +31,9 @@ class Liveness(Protocol):
     def last_seen_ms(self, node: PlainNodeId) -> int | None: ...
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]: ...
+
+
+def dead_in(states: Mapping[PlainNodeId, NodeLiveness]) -> frozenset[PlainNodeId]:
+    """The nodes that are dead or about to stop. A node that is still starting is not among them."""
+    absent = (NodeLiveness.DEAD, NodeLiveness.FAILING_OVER)
+    return frozenset(node for node, state in states.items() if state in absent)

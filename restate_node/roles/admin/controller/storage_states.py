@@ -1,6 +1,6 @@
 """Is it safe to set log servers to another storage state, and what becomes of the logs?
 
-    new nodesets    must still be possible with the log servers that stay read-write
+    new nodesets    must still be possible with the living log servers that stay read-write
     old segments    must keep a copy of every record on log servers that still have their data
     one failure     should not stop the logs; where it would, the operator is warned
 
@@ -36,28 +36,39 @@ class StoragePlan:
 
 
 def plan_storage_states(
-    nodes: NodesConfiguration, logs: Logs, changed: Collection[PlainNodeId], state: StorageState
+    nodes: NodesConfiguration,
+    logs: Logs,
+    changed: Collection[PlainNodeId],
+    state: StorageState,
+    dead: Collection[PlainNodeId] = (),
 ) -> StoragePlan:
     """The verdict on setting all of `changed` to `state`."""
     after = nodes.edited(changed, lambda node: replace(node, storage_state=state))
-    refusal = _no_new_nodesets(nodes, after, logs) or _records_lost(nodes, after, logs)
+    refusal = (
+        _no_new_nodesets(nodes, after, logs)
+        or _no_new_nodesets(nodes, after, logs, dead)
+        or _records_lost(nodes, after, logs)
+    )
     warnings = () if refusal else tuple(_warnings(nodes, after, logs))
     return StoragePlan(refusal, warnings, plan_logs(logs, after))
 
 
 def _no_new_nodesets(
-    before: NodesConfiguration, after: NodesConfiguration, logs: Logs
+    before: NodesConfiguration,
+    after: NodesConfiguration,
+    logs: Logs,
+    dead: Collection[PlainNodeId] = (),
 ) -> str | None:
     if logs.configuration.kind is not ProviderKind.REPLICATED:
         return None
-    reason = _cannot_place(after, logs)
-    if reason is None or _cannot_place(before, logs) is not None:
+    reason = _cannot_place(after, logs, dead)
+    if reason is None or _cannot_place(before, logs, dead) is not None:
         return None
     return f"{REFUSED}lost the ability to generate nodesets: {reason}"
 
 
 def _cannot_place(
-    nodes: NodesConfiguration, logs: Logs, excluded: Collection[PlainNodeId] = ()
+    nodes: NodesConfiguration, logs: Logs, dead: Collection[PlainNodeId] = ()
 ) -> str | None:
     configuration = logs.configuration
     choice = select_nodeset(
@@ -65,7 +76,7 @@ def _cannot_place(
         configuration.replication,
         nodes,
         size_target=configuration.target_nodeset_size,
-        excluded=excluded,
+        dead=dead,
     )
     return choice.reason if isinstance(choice, CannotPlace) else None
 

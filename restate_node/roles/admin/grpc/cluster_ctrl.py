@@ -27,7 +27,10 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
-from restate_node.roles.admin.controller.configuration_change import change_configuration
+from restate_node.roles.admin.controller.configuration_change import (
+    NodeStates,
+    change_configuration,
+)
 from restate_node.roles.admin.controller.driver import Controller, NotController
 from restate_node.roles.admin.controller.snapshot_requests import SnapshotRequests
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
@@ -73,7 +76,9 @@ class ClusterCtrl:
         store: MetadataClient,
         clock: Clock,
         snapshots: SnapshotRequests,
+        states: NodeStates | None = None,
     ) -> None:
+        self._states = states
         self._metadata = metadata
         self._collector = collector
         self._controller = controller
@@ -109,7 +114,7 @@ class ClusterCtrl:
         if not request.HasField("cluster_configuration"):
             raise invalid_argument("cluster_configuration is a required field")
         wanted = read_configuration(request.cluster_configuration)
-        await change_configuration(self._metadata, self._store, wanted)
+        await change_configuration(self._metadata, self._store, wanted, states=self._states)
         return messages.SetClusterConfigurationResponse()
 
     async def sync_epoch_metadata(

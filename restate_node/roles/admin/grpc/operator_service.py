@@ -14,10 +14,12 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.controller.configuration_change import (
+    NodeStates,
     change_configuration,
     refusal_of,
 )
 from restate_node.roles.admin.controller.epochs import read_epochs
+from restate_node.roles.admin.controller.liveness import dead_in
 from restate_node.roles.admin.controller.plans import Planned, plan_logs, plan_partitions
 from restate_node.roles.admin.controller.storage_states import plan_storage_states
 from restate_node.roles.admin.controller.why import event_message
@@ -40,6 +42,7 @@ class OperatorSources:
     alive: Callable[[], frozenset[GenerationalNodeId]]
     log_events: Callable[[LogId], Iterable[DecisionEvent]]
     partition_events: Callable[[PartitionId], Iterable[DecisionEvent]]
+    states: Callable[[], NodeStates | None] = lambda: None
 
 
 class OperatorHandlers:
@@ -58,7 +61,7 @@ class OperatorHandlers:
         self, request: messages.PlanConfigurationRequest
     ) -> messages.PlanConfigurationResponse:
         wanted = _configuration(request)
-        refusal = refusal_of(self._metadata, wanted)
+        refusal = await refusal_of(self._metadata, wanted, self._sources.states())
         logs = replace(self._metadata.logs.value, configuration=wanted.provider)
         table = replace(
             self._metadata.partition_table.value, replication=wanted.partition_replication
@@ -77,7 +80,8 @@ class OperatorHandlers:
         self, request: messages.SetConfigurationRequest
     ) -> messages.SetConfigurationResponse:
         wanted = _configuration(request)
-        await change_configuration(self._metadata, self._store, wanted, force=request.force)
+        force, states = request.force, self._sources.states()
+        await change_configuration(self._metadata, self._store, wanted, force=force, states=states)
         return messages.SetConfigurationResponse()
 
     # ------------------------------------------------------------ states
@@ -87,7 +91,9 @@ class OperatorHandlers:
     ) -> messages.PlanStorageStatesResponse:
         state = read_choice(StorageState, "state", request.storage_state)
         nodes, logs = self._metadata.nodes.value, self._metadata.logs.value
-        plan = plan_storage_states(nodes, logs, self._members(request.nodes), state)
+        states = self._sources.states()
+        dead = () if states is None else dead_in(states.value)
+        plan = plan_storage_states(nodes, logs, self._members(request.nodes), state, dead)
         return messages.PlanStorageStatesResponse(
             refusal=plan.refusal, warnings=plan.warnings, logs=_log_plans(plan.logs)
         )

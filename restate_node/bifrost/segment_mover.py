@@ -1,0 +1,174 @@
+"""Moves the ended segments of the logs that this node writes. `protocol.log.segment_moves` decides,
+and explains why that is safe.
+
+    for each target: seal, copy and compare (`replicated.loglet_restoration`)
+        ─▶ give all targets the trim point ─▶ compare-and-swap of the chain
+
+A move changes the chain only at its end. So it can be interrupted at any point, and run by two
+nodes at once. The next attempt does not copy again what a target already has.
+
+Limit: one segment at a time, with one read in flight.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import Final
+
+import structlog
+
+from restate_node.bifrost.auto_improvement import AutoImprovement
+from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.errors import LogUnavailable
+from restate_node.bifrost.repair_progress import RepairProgress, RepairRefused
+from restate_node.bifrost.replicated.loglet_restoration import (
+    ANSWER_TIMEOUT_S,
+    LogletRestoration,
+    TargetFailed,
+)
+from restate_node.cluster.membership import Membership
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.fanout import ask_each
+from restate_node.protocol.log.chain import Edited, MoveSegment, TrimLog
+from restate_node.protocol.log.segment_moves import SegmentMove, next_move
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import first_change, revisions
+from restate_node.types.decision_events import DecisionEvent
+from restate_node.types.ids import GenerationalNodeId, LogId, loglet_text, nodes_text
+from restate_node.types.log.offsets import LogletOffset, Lsn, to_lsn
+from restate_node.types.messages.gossip import NodeLiveness
+from restate_node.types.messages.log import LogletHeader, Seal, TrimLoglet, Trimmed
+from restate_node.types.nodes import StorageState
+
+logger = structlog.get_logger(__name__)
+
+ROUND_S: Final = 5.0
+SETTLE_S: Final = 0.5
+"""The pause after a change of metadata, in which the open segments move first."""
+
+
+class SegmentMover:
+    """Serves the logs of `improvement`, and adds to its events. `run` is a task of the node."""
+
+    def __init__(
+        self,
+        metadata: MetadataCache,
+        keeper: ChainKeeper,
+        fabric: Fabric,
+        improvement: AutoImprovement,
+        membership: Membership,
+        rng: Random,
+    ) -> None:
+        self._metadata = metadata
+        self._keeper = keeper
+        self._fabric = fabric
+        self._improvement = improvement
+        self._membership = membership
+        self._rng = rng
+        self._problems: dict[LogId, str] = {}
+        """The first problem of each log in the last round. It is reported once."""
+
+    async def run(self, *, follows_replication: bool) -> None:
+        """Run until cancelled. Cancellation is safe at any point."""
+        while True:
+            seen = revisions(self._metadata.logs, self._metadata.nodes)
+            for log in sorted(self._improvement.logs):
+                await self._move_all(log, follows_replication)
+            await wait_at_most(ROUND_S, first_change(*seen))
+            await asyncio.sleep(SETTLE_S)
+
+    async def _move_all(self, log: LogId, follows_replication: bool) -> None:
+        """A segment that cannot move does not hold up the others."""
+        before, problem = None, ""
+        while move := self._next(log, before, follows_replication):
+            before = move.work.base_lsn
+            try:
+                await self._move(move)
+            except (RepairRefused, TargetFailed, LogUnavailable) as error:
+                if not problem and str(error) != self._problems.get(log):
+                    logger.warning("segment not moved", loglet=_name(move), reason=str(error))
+                    self._record(log, f"loglet {_name(move)} cannot move yet", str(error))
+                problem = problem or str(error)
+        self._problems[log] = problem
+
+    def _next(
+        self, log: LogId, before: Lsn | None, follows_replication: bool
+    ) -> SegmentMove | None:
+        if log not in self._improvement.logs:
+            return None
+        states = self._membership.states.value
+        return next_move(
+            log,
+            self._metadata.logs.value,
+            self._metadata.nodes.value,
+            [node for node, state in states.items() if state is NodeLiveness.DEAD],
+            self._membership.full_disks(),
+            before=before,
+            follows_replication=follows_replication,
+        )
+
+    async def _move(self, move: SegmentMove) -> None:
+        """Raises RepairRefused, TargetFailed, LogUnavailable."""
+        work, generations = move.work, self._generations(move)
+        await self._seal(move)
+        trim_point = await self._copy(move)
+        last = LogletOffset(work.end - 1)
+        if trim_point >= last:
+            # An empty log server cannot keep a trim point, and the chain needs no such segment.
+            await self._keeper.edit(TrimLog(work.log, to_lsn(work.base_lsn, last)))
+        elif trim_point == 0 or await self._trim(move, trim_point):
+            if self._generations(move) != generations:
+                raise LogUnavailable("a log server restarted, and may have lost its new copies")
+            await self._commit(move)
+        else:
+            raise LogUnavailable(f"not all of {nodes_text(move.targets)} confirmed the trim point")
+        chain = self._metadata.logs.value.chain(work.log)
+        if chain is not None and chain.head.base_lsn > work.base_lsn:
+            await self._trim(move, last)  # the log was trimmed meanwhile, without the new copies
+
+    async def _seal(self, move: SegmentMove) -> None:
+        """A new member must reject the loglet's sequencer, as the former members do."""
+        request = Seal(move.params.loglet_id, move.params.sequencer)
+        async for node, answer in ask_each(
+            self._fabric, move.targets, request, LogletHeader, timeout_s=ANSWER_TIMEOUT_S
+        ):
+            if not (isinstance(answer, LogletHeader) and answer.sealed):
+                raise LogUnavailable(f"N{node} did not confirm the seal")
+
+    async def _copy(self, move: SegmentMove) -> LogletOffset:
+        """Returns the highest trim point of the segment."""
+        nodes, trim_point = self._metadata.nodes.value, LogletOffset(0)
+        for target in move.targets:
+            progress = RepairProgress(dry_run=False, before=StorageState.READ_WRITE)
+            copy = LogletRestoration(move.work, target, nodes, self._fabric, self._rng, progress)
+            trim_point = max(trim_point, await copy.run())
+        return trim_point
+
+    async def _trim(self, move: SegmentMove, point: LogletOffset) -> bool:
+        """Whether all targets have the trim point."""
+        request = TrimLoglet(move.params.loglet_id, point, move.work.end)
+        answers = ask_each(self._fabric, move.targets, request, Trimmed, timeout_s=ANSWER_TIMEOUT_S)
+        return all(
+            [isinstance(one, Trimmed) and one.trim_point >= point async for _, one in answers]
+        )
+
+    async def _commit(self, move: SegmentMove) -> None:
+        log, params = move.work.log, move.params
+        if isinstance(await self._keeper.edit(MoveSegment(log, move.work.params, params)), Edited):
+            copies = f"{params.replication} on {nodes_text(params.nodeset)}"
+            logger.info("segment moved", loglet=_name(move), to=copies, reason=move.reason)
+            self._record(log, f"loglet {_name(move)} moves to {copies}", move.reason)
+
+    def _generations(self, move: SegmentMove) -> list[GenerationalNodeId]:
+        members = self._metadata.nodes.value.members()
+        return [node.current_generation for node in members if node.id in move.targets]
+
+    def _record(self, log: LogId, decision: str, reason: str) -> None:
+        event = DecisionEvent(self._membership.clock.unix_ms(), decision, reason)
+        self._improvement.events.append((log, event))
+
+
+def _name(move: SegmentMove) -> str:
+    return loglet_text(move.params.loglet_id)
