@@ -106,6 +106,9 @@ async def list_servers(session: Session) -> Report:
 async def add_node(session: Session, nodes: Nodes) -> Report:
     """Make metadata servers members of the Raft group.
 
+    This also restores the vote of a member whose metadata store is empty or an older copy. The node
+    keeps an older copy beside its new store.
+
     Example:
       restatectl metadata-server add-node N4
 

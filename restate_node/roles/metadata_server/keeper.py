@@ -7,11 +7,15 @@
     leader of a group that was replaced       -> stop serving
     older copy of the storage                 -> stop serving
 
+A member that has lost its storage never joins by itself: it may have been given the wrong disk. An
+operator lets it `rejoin`.
+
 It checks after each change, and a few times per second anyway: a check is only a comparison.
 """
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 import structlog
@@ -29,6 +33,7 @@ from restate_node.types.messages.metadata import (
     MembershipReply,
     MembershipVerdict,
     MetadataServerPhase,
+    RemoveFromMetadataCluster,
 )
 from restate_node.types.metadata_kv import (
     NODES_CONFIGURATION_KEY,
@@ -48,6 +53,7 @@ LOOK_INTERVAL_S: Final = 0.25
 JOIN_TIMEOUT_S: Final = 5.0
 JOIN_BACKOFF: Final = Backoff(first_s=0.1, longest_s=5.0)
 SERVERS_ASKED_MAX: Final = 16
+REJOIN_ATTEMPTS_MAX: Final = 6
 
 Target = PlainNodeId | str
 
@@ -61,6 +67,7 @@ class MembershipKeeper:
         self._join_failures = 0
         self._next_join = 0.0
         self._last_refusal = ""
+        self._rejoining = asyncio.Lock()
 
     async def run(self) -> None:
         """Until cancelled; raises StoreError, WrongStorage. Cancellation-safe: the next check
@@ -182,8 +189,33 @@ class MembershipKeeper:
         )
         return await self._ask_leader(request, self._servers(replica.me))
 
+    async def rejoin(self) -> MembershipReply:
+        """Join for an operator, also if the group still counts on a storage that this node lost.
+
+        The group first removes that storage, and with it the promises that it has forgotten. This
+        needs a majority of the other members, so an older copy is never replaced while it may be
+        all that is left.
+        """
+        async with self._rejoining:
+            server, reply = self._server, await self.join(automatic=False)
+            me = server.cache.me
+            is_unfit = server.refusal is not None and not server.is_older_copy
+            if reply.verdict is not MembershipVerdict.FORBIDDEN or me is None or is_unfit:
+                return reply
+            order = RemoveFromMetadataCluster(me.id)
+            removal = await self._ask_leader(order, self._servers(me.id))
+            if removal.verdict not in (MembershipVerdict.DONE, MembershipVerdict.NOT_A_MEMBER):
+                return removal
+            await server.replace_older_copy(me.id)
+            for attempt in range(REJOIN_ATTEMPTS_MAX):
+                reply = await self.join(automatic=False)
+                if reply.verdict is not MembershipVerdict.TRY_LATER:
+                    break
+                await asyncio.sleep(JOIN_BACKOFF.pause_s(attempt, server.rng))
+            return reply
+
     async def _ask_leader(
-        self, request: JoinMetadataCluster, servers: list[Target]
+        self, request: JoinMetadataCluster | RemoveFromMetadataCluster, servers: list[Target]
     ) -> MembershipReply:
         asked: set[Target] = set()
         reasons: list[str] = []

@@ -17,7 +17,7 @@ frames. At the start, the stored state fills the cache with the addresses of the
 server needs them to elect a leader.
 
 A storage that is an older copy of itself (`cluster.store_generations`) takes no part in the group.
-The node goes on as a client of the other members.
+The node goes on as a client of the other members, until an operator lets it rejoin with a new one.
 
 `keeper` moves it between these phases, and `service` adds the answers to requests.
 """
@@ -55,7 +55,7 @@ from restate_node.roles.metadata_server.replica import Replica
 from restate_node.roles.metadata_server.storage import (
     DIRECTORY,
     EMPTY_ADVICE,
-    REPLACE_ADVICE,
+    REJOIN_ADVICE,
     CorruptMetadata,
     RaftStorage,
     StorageMark,
@@ -347,6 +347,32 @@ class Member:
         async with self._founding:
             await self._give_up(self._older_copy_text())
 
+    @property
+    def is_older_copy(self) -> bool:
+        """Whether this storage does not serve, and only because it has missed a generation."""
+        is_refused = self.refusal is not None and not self._mark.left_behind_at_millis
+        return is_refused and self._generations.is_behind(DIRECTORY)
+
+    async def replace_older_copy(self, me: PlainNodeId) -> None:
+        """Move the storage aside, and become a standby with a new one. Runs to its end even if the
+        caller leaves. If the disk fails, the node stops.
+        """
+        name = "replace the metadata storage"
+        await asyncio.wait((self._tasks.spawn(TaskKind.METADATA_SERVER, name, self._replace(me)),))
+
+    async def _replace(self, me: PlainNodeId) -> None:
+        async with self._founding:
+            if not self.is_older_copy:
+                return
+            await self.close()
+            self._storage = None
+            aside = f"{DIRECTORY}-older-{self.clock.unix_ms()}"
+            await when_there_is_space(lambda: self._disk.rename(DIRECTORY, aside))
+            logger.warning("metadata store replaced", old_files=aside)
+            await self.open()
+            self.refusal = None
+        await self.become_standby(me)
+
     async def give_up(self) -> None:
         """Stop serving until the next start: the group continues without this storage."""
         await self._give_up(left_behind_text("This node"))
@@ -370,7 +396,7 @@ class Member:
             self._applied(NODES_CONFIGURATION_KEY, nodes)  # for the addresses of the others
 
     def _older_copy_text(self) -> str:
-        return f"{self._generations.behind_text(DIRECTORY)}, so it must not vote: {REPLACE_ADVICE}"
+        return f"{self._generations.behind_text(DIRECTORY)}, so it must not vote: {REJOIN_ADVICE}"
 
     # ------------------------------------------------------------ recovery
 

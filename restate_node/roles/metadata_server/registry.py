@@ -87,7 +87,7 @@ def objection_to_join(
     if known is not None:
         text = (
             f"node '{name}' has registered before with a different storage id: it has lost its "
-            "disk; remove it from the metadata cluster, then add it again"
+            f"disk; restore its vote with `restatectl metadata-server add-node {name}`"
         )
         return MembershipReply(MembershipVerdict.FORBIDDEN, text)
     node = configuration.node(request.node)

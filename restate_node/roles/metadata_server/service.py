@@ -50,6 +50,7 @@ from restate_node.types.metadata_kv import (
     Provisioned,
     Put,
 )
+from restate_node.types.nodes import MetadataServerState
 
 
 class MetadataServer(Member):
@@ -135,7 +136,24 @@ class MetadataServer(Member):
 
     async def join_now(self) -> MembershipReply:
         """Make this node a member, for an operator."""
-        return await self._keeper.join(automatic=False)
+        return await self._keeper.rejoin()
+
+    @property
+    def has_lost_vote(self) -> bool:
+        """Whether the cluster counts this node as a member, although it does not serve as one."""
+        me = self.cache.nodes.value.by_name(self.node_name)
+        is_counted = me is not None and me.metadata_server_state is MetadataServerState.MEMBER
+        return is_counted and self.phase is not MetadataServerPhase.MEMBER
+
+    async def restore_vote(self) -> str | None:
+        """`join_now` for the repair of this node. Returns the error, if any."""
+        reply = await self.join_now()
+        if reply.verdict in (MembershipVerdict.DONE, MembershipVerdict.ALREADY_MEMBER):
+            return None
+        return (
+            f"its metadata vote was not restored ({reply.reason}): use `restatectl metadata-server "
+            "add-node`"
+        )
 
     async def add(self, join: JoinMetadataCluster) -> MembershipReply:
         """Make that node a member, if this is the leader."""

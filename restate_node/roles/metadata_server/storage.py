@@ -57,9 +57,12 @@ BUSY_RETRIES_MAX: Final = 600
 BUSY_PAUSE_S: Final = 0.05
 
 REPLACE_ADVICE: Final = (
-    "if the metadata cluster has other members, remove this node from it with `restatectl "
-    f"metadata-server remove-node`, move the directory {DIRECTORY} away, start the node, and add "
-    f"it with `restatectl metadata-server add-node`; otherwise {RESTORE_ADVICE}"
+    f"if the metadata cluster has other members, move the directory {DIRECTORY} away, start the "
+    f"node, and add it with `restatectl metadata-server add-node`; otherwise {RESTORE_ADVICE}"
+)
+REJOIN_ADVICE: Final = (
+    "if the metadata cluster has other members, `restatectl metadata-server add-node` replaces the "
+    f"directory and restores the vote; otherwise {RESTORE_ADVICE}"
 )
 EMPTY_ADVICE: Final = (
     f"this node belongs to a cluster, but its directory {DIRECTORY} is new. It waits for other "

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
+from restate_node.roles.metadata_server.keeper import MembershipKeeper
 from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
@@ -263,7 +264,7 @@ def test_a_lost_disk_is_not_taken_for_the_member() -> None:
         back = await world.restart(host, (leader.host,))
         await until(lambda: back.server is not None and back.server.replica is not None)
         assert back.server is not None
-        refused = await world.run(back, back.server.join_now())
+        refused = await world.run(back, MembershipKeeper(back.server).join(automatic=True))
         assert refused.verdict is MembershipVerdict.FORBIDDEN
         assert "has registered before with a different storage id" in refused.reason
         await asyncio.sleep(3)
