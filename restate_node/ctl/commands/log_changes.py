@@ -16,6 +16,7 @@ from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ra
 from restate_node.ctl.command import Session, command
 from restate_node.ctl.commands.logs import app
 from restate_node.ctl.edits.configuration import parse_replication
+from restate_node.ctl.edits.trims import confirm_trim
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.id_ranges import checked_ids, known_ids
 from restate_node.ctl.node_lists import known_nodes, parse_node, parse_nodes
@@ -184,7 +185,8 @@ async def trim(
 ) -> Report:
     """Delete the records of logs up to and including an LSN, at most up to their tails.
 
-    A replica that has not applied them needs a snapshot afterwards: compare `partitions list`.
+    The command asks before it deletes records that are neither in a snapshot nor on the disks of
+    all replicas. Without a terminal it prints a warning and deletes them.
 
     Example:
       restatectl logs trim 0-3 --trim-point 1000
@@ -193,6 +195,7 @@ async def trim(
       {"logs": [{"id", "trim_point", "error"}]}
     """
     ids = known_ids("log", checked_ids(ranges), (await session.cluster.logs()).chains)
+    await confirm_trim(session, ids, trim_point)
 
     async def one(log: LogId) -> Outcome:
         request = TrimLogRequest(log_id=log, trim_point=trim_point)
