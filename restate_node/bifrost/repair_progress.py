@@ -55,6 +55,8 @@ class RepairProgress:
     records_copied: int = 0
     """In a dry run: records that a repair would copy."""
     bytes_copied: int = 0
+    vote_restored: bool = False
+    """In a dry run: whether a repair would restore the node's metadata vote."""
     closed: list[LogId] = field(default_factory=list[LogId])
     """Logs that the repair moved off the node. In a dry run: logs that it would move."""
     problems: list[str] = field(default_factory=list[str])

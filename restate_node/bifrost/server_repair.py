@@ -5,6 +5,9 @@ why that is sufficient.
            ─▶ restore each loglet (`replicated.loglet_restoration`)
            ─▶ read the chains again, until nothing is new ─▶ back to read-write
 
+A node that has lost its records has usually lost its metadata store, too. So the repair first
+restores the node's vote, which takes a moment. Without it, the next failure would stop the cluster.
+
 The repair runs on the repaired node, so records cross the network once, and the repair ends with
 the node. It can be interrupted and restarted at any point. A problem ends the repair of one loglet,
 not of the others: so the repair saves as much as possible before it fails.
@@ -71,6 +74,15 @@ class OwnLogServer(Protocol):
     async def return_to_service(self, judged: StorageState) -> str | None: ...
 
 
+class OwnVote(Protocol):
+    """This node's membership in the metadata cluster."""
+
+    @property
+    def has_lost_vote(self) -> bool: ...
+
+    async def restore_vote(self) -> str | None: ...
+
+
 class ServerRepair:
     """One repair. Call `run` once; `progress` can be read meanwhile."""
 
@@ -84,6 +96,7 @@ class ServerRepair:
         rng: Random,
         *,
         dry_run: bool,
+        vote: OwnVote | None = None,
     ) -> None:
         me = metadata.me
         assert me is not None, "a node that repairs itself has joined"
@@ -92,6 +105,7 @@ class ServerRepair:
         self._bifrost = bifrost
         self._fabric = fabric
         self._server = server
+        self._vote = vote
         self._is_alive = is_alive
         self._rng = rng
         self._halted = False
@@ -131,11 +145,21 @@ class ServerRepair:
             )
         self.progress.before = node.storage_state
         _check(unrepairable(node))
+        vote_problem = await self._restore_vote()
         if self.progress.dry_run:
             await self._try(await self._bifrost.chains())
         elif node.storage_state is not StorageState.READ_WRITE:
             with self._bifrost.repairing_own_server():
                 await self._repair()
+        _check(vote_problem)
+
+    async def _restore_vote(self) -> str | None:
+        """Returns the error, if any. The records are restored all the same."""
+        if self._vote is None or not self._vote.has_lost_vote:
+            return None
+        problem = None if self.progress.dry_run else await self._vote.restore_vote()
+        self.progress.vote_restored = problem is None
+        return problem
 
     async def _try(self, logs: Logs) -> None:
         """Plan what a repair would do. Loglets that are still open are checked up to their

@@ -25,7 +25,7 @@ _COMMANDS = "restate_node.ctl.commands"
 
 NOUNS: tuple[tuple[str, str, str], ...] = (
     ("status", "status", "Overview of the cluster: nodes, leaders, logs, metadata"),
-    ("nodes", "nodes", "The members of the cluster"),
+    ("nodes", "node_retirement", "The members of the cluster"),
     ("logs", "log_changes", "The logs: chains of segments, tails"),
     ("partitions", "partition_policies", "Partition processors: leaders, followers, progress"),
     ("config", "config", "The configuration of the cluster"),

@@ -26,6 +26,7 @@ from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.invocation_reasons import explain_invocation
 from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
 from restate_node.roles.admin.grpc.repair_service import RepairService
+from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.grpc.schedule_service import ScheduleService
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.page.activity import Activity
@@ -148,6 +149,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     if node.has_role(Role.ADMIN):
         rows += _late(ClusterCtrlSvc, ClusterCtrl, lambda: _admin(node).cluster_ctrl)
         rows += _late(ClusterCtrlSvc, QueryService, lambda: _admin(node).query_service)
+        rows += _late(OperatorSvc, RetirementService, lambda: _admin(node).retirements)
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
         explain = partial(_call, explain_invocation, lambda: _running(node).calls)
         rows.append(UnaryHandler(OperatorSvc.ExplainInvocation, explain))
@@ -244,7 +246,9 @@ def _operator(node: Node) -> OperatorHandlers:
         admin = node.running and node.running.admin
         return () if admin is None else admin.controller.events_of(partition)
 
-    sources = OperatorSources(alive, log_events, partition_events)
+    sources = OperatorSources(
+        alive, log_events, partition_events, lambda: _running(node).membership.states
+    )
     return OperatorHandlers(node.cache, node.client, sources)
 
 

@@ -16,6 +16,7 @@ from restate_node.node.ingress.supervisor import IngressSupervisor
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService
+from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.service import LogServer
@@ -59,6 +60,7 @@ class AdminParts:
     cluster_ctrl: ClusterCtrl
     sources: ClusterSources
     query_service: QueryService
+    retirements: RetirementService
 
 
 @dataclass(frozen=True, slots=True)

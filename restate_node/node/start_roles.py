@@ -31,6 +31,7 @@ from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.controller.snapshot_requests import SnapshotRequests
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService
+from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.engines import cluster_engine
 from restate_node.roles.admin.sql.query_service import QueryService
@@ -108,6 +109,7 @@ def with_repairs(
             partial(alive_in, membership),
             node.ports.stream(),
             dry_run=dry_run,
+            vote=node.metadata_server,
         )
 
     return LogServerParts(server, RepairService(node.cache, node.tasks, make))
@@ -248,6 +250,7 @@ def start_admin(
         node.client,
         membership.clock,
         SnapshotRequests(collector, node.fabric),
+        membership.states,
     )
     sources = ClusterSources(node.cache, membership, collector, node.client, node.fabric)
     query_service = QueryService(cluster_engine(sources, node.queries))
@@ -255,7 +258,8 @@ def start_admin(
         node.tasks.spawn(TaskKind.BACKGROUND, "query processes", node.queries.processes.run())
     collector.start(node.tasks)
     controller.start(node.tasks)
-    return AdminParts(controller, cluster_ctrl, sources, query_service)
+    retirements = RetirementService(node.cache, node.client, log.bifrost, node.fabric, membership)
+    return AdminParts(controller, cluster_ctrl, sources, query_service, retirements)
 
 
 # ------------------------------------------------------------ ingress

@@ -19,7 +19,7 @@ from restate_node.ctl.completion import VARIABLE, Shell, completion_script, shel
         (["logs", "de"], {"describe"}),
         (["partitions", "leadership", "un"], {"unpin", "unfreeze"}),
         (["logs", "describe", "--h"], {"--head", "--help"}),
-        (["nodes", ""], {"list", "remove", "set-storage-state", "set-worker-state"}),
+        (["nodes", ""], {"list", "remove", "retire", "set-storage-state", "set-worker-state"}),
     ],
 )
 def test_words_are_completed(words: list[str], expected: set[str]) -> None:

@@ -1,19 +1,31 @@
-"""The walk of the cluster page, from one node to five and back, pasted as a reader would."""
+"""The walk of the cluster page, from one node to three and without the first, pasted as a reader
+would.
+"""
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
-from tests.process.node_processes import clean_environment
-from tests.promises.pages import Paste, clone, free_base, pastes, perform, section
+from tests.process.counting_load import CountingLoad
+from tests.process.node_processes import HOST, clean_environment, eventually
+from tests.promises.pages import (
+    Paste,
+    Shell,
+    clone,
+    free_base,
+    pastes,
+    perform,
+    section,
+    with_ports,
+)
 from tests.tidy.sources import ROOT
 
 NODES = 5
-BASES = ("11000", "12000", "13000")
+BASES = (11000, 12000, 13000)
 
 
 def test_expected_lines_are_compared_where_it_matters() -> None:
@@ -33,18 +45,47 @@ def test_only_blocks_that_look_are_repeated() -> None:
     assert not Paste("restatectl logs list\nrestatectl nodes remove --nodes N5 --yes\n").only_looks
 
 
+def walk_on_free_ports() -> tuple[list[Paste], dict[int, int]]:
+    """The blocks of both sections, and the free port for each base port of the page."""
+    page = (ROOT / "docs" / "cluster.md").read_text("utf-8")
+    walk = section(page, "Growing a cluster") + section(page, "Shrinking a cluster")
+    first = free_base(Random(), 1, len(BASES) * NODES)
+    free = {base: first + index * NODES for index, base in enumerate(BASES)}
+    ports = {str(base + n): free[base] + n for base in BASES for n in range(NODES + 1)}
+    return pastes(with_ports(walk, ports)), free
+
+
+def is_trimmed(shell: Shell) -> bool:
+    return Path(shell.paste("echo $PWD/node-1.log").strip()).read_text().count("log trimmed") >= 4
+
+
 @pytest.mark.process
 @pytest.mark.slow
 def test_growing_and_shrinking(tmp_path: Path) -> None:
-    """Goal: a new user can do what the page shows. How: paste every block of both sections in one
-    shell, on free ports, and compare the output."""
+    """Goal: a new user can do what the page shows, and no call is lost or doubled. How: paste every
+    block in one shell, and compare the output. Clients call all nodes meanwhile, and the first node
+    has trimmed its logs before the others start.
+    """
     clean_environment()
-    page = (ROOT / "docs" / "cluster.md").read_text("utf-8")
-    walk = section(page, "Growing a cluster") + section(page, "Shrinking a cluster")
-    for shown in BASES:
-        free = free_base(Random(), 1, NODES)
-        walk = re.sub(rf"\b{shown}\b", str(free), walk)
-        walk = re.sub(rf"\b{int(shown) + 1}\b", str(free + 1), walk)
-    with clone(tmp_path) as shell:
-        for paste in pastes(walk):
-            perform(shell, paste)
+    (first, *others), free = walk_on_free_ports()
+    nodes = [
+        SimpleNamespace(
+            admin=f"http://{HOST}:{free[12000] + number}",
+            ingress=f"http://{HOST}:{free[13000] + number}",
+        )
+        for number in range(1, NODES + 1)
+    ]
+    load = CountingLoad(nodes[:1], clients=4)
+    with clone(tmp_path, {"RESTATE_WORKER__TRIM_DELAY_INTERVAL": "1s"}) as shell:
+        perform(shell, first)
+        load.start()
+        try:
+            eventually(lambda: is_trimmed(shell), 120, "all logs are trimmed")
+            load.nodes = nodes
+            for paste in others:
+                perform(shell, paste)
+                load.wait_for_calls(10)
+        finally:
+            load.stop()
+        load.nodes = nodes[1:2]
+        assert load.counted() == load.called

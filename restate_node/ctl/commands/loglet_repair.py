@@ -60,6 +60,7 @@ async def repair(
     The node must be running. If it has lost its data, it starts only with the option
     `log-server.repair-after-data-loss = true` (RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS), and
     accepts no new records until it is repaired.
+    If the node has lost its vote in the metadata cluster, the repair restores that, too.
     The repair first moves logs off the node. It overwrites nothing: if a record differs between
     log servers or has no copy left, the command reports it, and the storage state stays. You can
     interrupt and repeat the command at any time.
@@ -70,7 +71,7 @@ async def repair(
 
     JSON:
       {"node", "dry_run", "outcome", "before", "after", "loglets", "records", "copied", "bytes",
-       "logs_closed", "missing": [{{columns}}],
+       "logs_closed", "vote_restored", "missing": [{{columns}}],
        "problems"}
     """
     number = parse_node(node)
@@ -98,6 +99,7 @@ def repair_report(node: PlainNodeId, progress: RepairProgress) -> Report:
         "copied": progress.records_copied,
         "bytes": progress.bytes_copied,
         "logs_closed": list(progress.logs_closed),
+        "vote_restored": progress.vote_restored,
         "missing": MISSING.documents(progress.missing),
         "problems": list(progress.problems),
     }
@@ -165,6 +167,9 @@ def _blocks(name: str, progress: RepairProgress) -> Iterator[Block]:
         f"{progress.records_checked} of {progress.records_total} records in "
         f"{progress.loglets_total} loglets verified"
     )
+    if progress.vote_restored:
+        verb = "would vote" if progress.dry_run else "votes"
+        yield f"{name} {verb} in the metadata cluster again"
     if progress.dry_run:
         if moved:
             yield f"Logs that would be moved off {name} first: {moved}"
@@ -172,7 +177,8 @@ def _blocks(name: str, progress: RepairProgress) -> Iterator[Block]:
             yield MISSING.table(progress.missing)
         yield f"{verified}, {progress.records_copied} would be copied; nothing was changed"
     elif progress.phase == "done" and before == "read-write":
-        yield f"{name} is read-write already: nothing to repair"
+        what = "no records" if progress.vote_restored else "nothing"
+        yield f"{name} is read-write already: {what} to repair"
     else:
         if moved:
             yield f"Logs moved off {name} first: {moved}"

@@ -53,7 +53,7 @@ _ROLE_STATUSES = {
 Idents = Mapping[PlainNodeId, IdentResponse]
 Liveness = Mapping[PlainNodeId, bool]
 
-app = noun("The members of the cluster.")
+app = noun("The members of the cluster.", {"r": "remove", "re": "remove"})
 
 
 def roles_text(roles: Iterable[str]) -> str:
@@ -232,8 +232,7 @@ async def set_worker_state(
 async def remove(session: Session, nodes: NodesOption) -> Report:
     """Remove members permanently. Fails while a log, a partition or the metadata needs them.
 
-    First run `nodes set-worker-state --worker-state draining`, `metadata-server remove-node` and
-    `nodes set-storage-state --storage-state read-only`. Then wait until the logs are trimmed.
+    This is only the last step of `nodes retire`, which first moves everything off a node.
 
     Example:
       restatectl nodes remove --nodes N4,N5

@@ -95,5 +95,6 @@ def data_loss_text(me: PlainNodeId) -> str:
         f"Node cannot start a log-server on N{me}, it has detected that it has lost its data. "
         "storage-state is `data-loss`. To copy the records from other log servers, start the "
         "node with log-server.repair-after-data-loss = true, and run `restatectl replicated-loglet "
-        f"repair --node N{me}`; without other log servers, {RESTORE_ADVICE}"
+        f"repair --node N{me}`, which also restores its metadata vote; without other log servers, "
+        f"{RESTORE_ADVICE}"
     )

@@ -124,7 +124,9 @@ def _needed_segment(node: Node, logs: Logs) -> str | None:
                 case _ if node.id in segment.params.nodeset:
                     return (
                         f"{_name(node)} is in the nodeset of segment {segment.index} of log {log}: "
-                        "wait until the log has left this segment and is trimmed beyond it"
+                        f"use `restatectl nodes retire {node.id}`, which copies its records to "
+                        "other log servers, or trim the log beyond it, for example with "
+                        "`restatectl snapshots create-snapshot --trim-log`"
                     )
                 case _:
                     continue

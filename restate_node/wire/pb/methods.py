@@ -274,6 +274,12 @@ class OperatorSvc:
         operator_pb2.GetRepairRequest,
         operator_pb2.RepairProgress,
     )
+    RetireNode: Final = UnaryMethod(
+        "restate_node.operator.OperatorSvc",
+        "RetireNode",
+        operator_pb2.RetireNodeRequest,
+        operator_pb2.RetireNodeResponse,
+    )
     GetEvents: Final = UnaryMethod(
         "restate_node.operator.OperatorSvc",
         "GetEvents",

@@ -161,7 +161,7 @@ class MissingRecords(_message.Message):
     def __init__(self, log_id: _Optional[int] = ..., loglet_id: _Optional[int] = ..., from_offset: _Optional[int] = ..., to_offset: _Optional[int] = ..., sources: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RepairProgress(_message.Message):
-    __slots__ = ("dry_run", "phase", "storage_state_before", "storage_state", "loglets_total", "loglets_done", "records_total", "records_checked", "records_copied", "bytes_copied", "logs_closed", "problems", "missing")
+    __slots__ = ("dry_run", "phase", "storage_state_before", "storage_state", "loglets_total", "loglets_done", "records_total", "records_checked", "records_copied", "bytes_copied", "logs_closed", "problems", "missing", "vote_restored")
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     STORAGE_STATE_BEFORE_FIELD_NUMBER: _ClassVar[int]
@@ -175,6 +175,7 @@ class RepairProgress(_message.Message):
     LOGS_CLOSED_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
+    VOTE_RESTORED_FIELD_NUMBER: _ClassVar[int]
     dry_run: bool
     phase: str
     storage_state_before: str
@@ -188,7 +189,34 @@ class RepairProgress(_message.Message):
     logs_closed: _containers.RepeatedScalarFieldContainer[int]
     problems: _containers.RepeatedScalarFieldContainer[str]
     missing: _containers.RepeatedCompositeFieldContainer[MissingRecords]
-    def __init__(self, dry_run: _Optional[bool] = ..., phase: _Optional[str] = ..., storage_state_before: _Optional[str] = ..., storage_state: _Optional[str] = ..., loglets_total: _Optional[int] = ..., loglets_done: _Optional[int] = ..., records_total: _Optional[int] = ..., records_checked: _Optional[int] = ..., records_copied: _Optional[int] = ..., bytes_copied: _Optional[int] = ..., logs_closed: _Optional[_Iterable[int]] = ..., problems: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[_Union[MissingRecords, _Mapping]]] = ...) -> None: ...
+    vote_restored: bool
+    def __init__(self, dry_run: _Optional[bool] = ..., phase: _Optional[str] = ..., storage_state_before: _Optional[str] = ..., storage_state: _Optional[str] = ..., loglets_total: _Optional[int] = ..., loglets_done: _Optional[int] = ..., records_total: _Optional[int] = ..., records_checked: _Optional[int] = ..., records_copied: _Optional[int] = ..., bytes_copied: _Optional[int] = ..., logs_closed: _Optional[_Iterable[int]] = ..., problems: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[_Union[MissingRecords, _Mapping]]] = ..., vote_restored: _Optional[bool] = ...) -> None: ...
+
+class RetireNodeRequest(_message.Message):
+    __slots__ = ("node", "dry_run")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    dry_run: bool
+    def __init__(self, node: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+
+class RetirementStep(_message.Message):
+    __slots__ = ("name", "count")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    count: int
+    def __init__(self, name: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
+
+class RetireNodeResponse(_message.Message):
+    __slots__ = ("steps", "refusal", "warnings")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[RetirementStep]
+    refusal: str
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, steps: _Optional[_Iterable[_Union[RetirementStep, _Mapping]]] = ..., refusal: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListSnapshotsRequest(_message.Message):
     __slots__ = ("partition_id",)

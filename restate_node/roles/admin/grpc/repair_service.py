@@ -73,6 +73,7 @@ class RepairService:
             records_checked=progress.records_checked,
             records_copied=progress.records_copied,
             bytes_copied=progress.bytes_copied,
+            vote_restored=progress.vote_restored,
             logs_closed=progress.closed,
             problems=progress.problems,
             missing=[_missing(copy) for copy in progress.planned],

@@ -1,0 +1,151 @@
+"""`restatectl nodes retire`: moves everything off a node, and removes it.
+
+    RetireNode as a dry run ─▶ question ─▶ RetireNode again and again ─▶ no step is left
+
+An admin node takes the steps (`protocol.retirement`); this command calls it and shows the progress.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Annotated, Final
+
+import typer
+
+from restate_node.ctl.arguments import DryRun
+from restate_node.ctl.command import Session, command
+from restate_node.ctl.commands.nodes import app
+from restate_node.ctl.errors import CtlError
+from restate_node.ctl.node_lists import known_nodes, parse_node
+from restate_node.ctl.output.progress import ProgressBar, bar_line
+from restate_node.ctl.output.render import Json, Report
+from restate_node.types.ids import PlainNodeId, plain_text
+from restate_node.types.nodes import Role
+from restate_node.wire.pb.methods import OperatorSvc
+from restate_node.wire.pb.operator_pb2 import RetirementStep, RetireNodeRequest, RetireNodeResponse
+
+__all__ = ["app"]
+
+LOOK_AGAIN_S: Final = 0.3
+TROUBLE_S_MAX: Final = 30.0
+"""How long calls may fail or be refused after the start, for example during an election."""
+STEPS: Final = {
+    "drain": "Give it no new partitions and records",
+    "leaders": "Move its leaders ({})",
+    "replicas": "Move its replicas ({})",
+    "open-segments": "Continue its logs on other nodes ({})",
+    "release": "Set its log server to gone",
+    "old-segments": "Copy its segments to other log servers ({})",
+    "vote": "Remove it from the metadata cluster",
+    "removal": "Remove it from the cluster",
+}
+
+
+@command(app, "retire")
+async def retire(
+    session: Session,
+    node: Annotated[str, typer.Argument(metavar="NODE", help="The node: 3 or N3.")],
+    dry_run: DryRun = False,
+    timeout: Annotated[
+        int, typer.Option(min=1, metavar="SECONDS", help="How long to wait for all steps.")
+    ] = 3600,
+) -> Report:
+    """Move leaders, replicas, records and the metadata vote off a node, then remove it.
+
+    The node may be running or gone. The command changes nothing if too few living nodes would
+    remain. You can interrupt it and run it again. A running node stops when it has been removed.
+
+    Examples:
+      restatectl nodes retire N1 --dry-run
+      restatectl nodes retire N1
+
+    JSON:
+      {"node", "outcome", "steps": [{"name", "count"}], "warnings": […]}; outcome is retired,
+       already-removed or dry-run
+    """
+    number = parse_node(node)
+    name, configuration = plain_text(number), await session.cluster.nodes_configuration()
+    if not configuration.is_tombstone(number):
+        known_nodes([number], configuration)
+    plan = await _ask(session, number, dry_run=True)
+    if plan.HasField("refusal"):
+        raise CtlError(f"{plan.refusal}. Nothing was changed")
+    if not plan.steps:
+        return _report(name, "already-removed", plan, f"{name} has been removed already")
+    lines = (
+        f"Retiring {name} takes these steps:",
+        *(f"  {_step_text(step)}" for step in plan.steps),
+        *(f"Warning: {warning}" for warning in plan.warnings),
+    )
+    if dry_run:
+        return _report(name, "dry-run", plan, *lines, "Dry run: nothing was changed.")
+    session.show(*lines)
+    session.require(f"Retire {name} permanently?")
+    bar = ProgressBar()
+    try:
+        await _to_its_end(session, number, _now() + timeout, bar)
+    finally:
+        bar.clear()
+    return _report(name, "retired", plan, f"✅ {name} has been retired")
+
+
+async def _to_its_end(
+    session: Session, node: PlainNodeId, deadline: float, bar: ProgressBar
+) -> None:
+    totals: dict[str, int] = {}
+    while steps := (await _ask_patiently(session, node)).steps:
+        step = steps[0]
+        if step.name not in totals:
+            bar.clear()
+            session.show(f"{_step_text(step)} …")
+        total = totals[step.name] = max(step.count, totals.get(step.name, 0))
+        bar.draw(bar_line(" ", total - step.count, total))
+        if _now() > deadline:
+            raise CtlError(
+                f"N{node} has not retired yet, and waits at: {_step_text(step)}. `restatectl "
+                "status` and `restatectl why` show the cause; repeat the command to continue"
+            )
+        await asyncio.sleep(LOOK_AGAIN_S)
+
+
+async def _ask_patiently(session: Session, node: PlainNodeId) -> RetireNodeResponse:
+    deadline = _now() + TROUBLE_S_MAX
+    while True:
+        try:
+            answer = await _ask(session, node, dry_run=False)
+            if not answer.HasField("refusal"):
+                return answer
+            trouble = answer.refusal
+        except CtlError as error:
+            trouble = str(error)
+        if _now() > deadline:
+            raise CtlError(f"{trouble}. Repeat the command to continue the retirement")
+        session.cluster.forgive()
+        await asyncio.sleep(LOOK_AGAIN_S)
+
+
+async def _ask(session: Session, node: PlainNodeId, *, dry_run: bool) -> RetireNodeResponse:
+    request = RetireNodeRequest(node=node, dry_run=dry_run)
+    answer = await session.cluster.try_if_supported(OperatorSvc.RetireNode, request, Role.ADMIN)
+    if answer is None:
+        raise CtlError("the admin nodes run a release that cannot retire nodes: upgrade them")
+    return answer
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def _step_text(step: RetirementStep) -> str:
+    return STEPS.get(step.name, step.name).format(step.count)
+
+
+def _report(name: str, outcome: str, plan: RetireNodeResponse, *lines: str) -> Report:
+    steps: list[Json] = [{"name": step.name, "count": step.count} for step in plan.steps]
+    document: Json = {
+        "node": name,
+        "outcome": outcome,
+        "steps": steps,
+        "warnings": list(plan.warnings),
+    }
+    return Report(document, lines)

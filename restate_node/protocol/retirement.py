@@ -1,0 +1,221 @@
+"""Decides the steps by which a node leaves the cluster, and whether it may.
+
+    drain ─▶ leaders ─▶ replicas ─▶ open segments ─▶ release ─▶ old segments ─▶ vote ─▶ removal
+
+Nothing records a retirement. The remaining steps follow from the metadata, so it can be interrupted
+and continued on any admin node. Only the first remaining step may be taken, because of their order:
+
+- *Drain* sets the worker to draining and the log server to read-only. The controller and the
+  writers of the logs then move what they can, and the node keeps serving until they have.
+- *Release* sets the log server to gone, which moves the ended segments (`log.segment_moves`). It
+  follows the open segments, because their tails may need the node's answers and its copies.
+- The node *votes* as long as it has data, and it is *removed* when nothing names it any more.
+
+A dead log server becomes data-loss instead of read-only if an open segment cannot end without it.
+The other members can then end that segment alone (`log.tail`).
+
+Invariant: all data has its full replication on other nodes before the node is removed.
+
+Driven by `roles.admin.grpc.retirement_service`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from enum import Enum
+
+from restate_node.protocol.log.quorum import NodesetChecker
+from restate_node.protocol.log.segment_moves import LEFT, can_move_segments
+from restate_node.protocol.log.server_repair import ended_loglets, open_segments
+from restate_node.protocol.replica_sets import latest_set
+from restate_node.types.ids import LogId, PartitionId, PlainNodeId
+from restate_node.types.log.chains import Logs, ProviderKind, ReplicatedParams, ReplicatedSegment
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.log.storage_rules import (
+    new_nodeset_candidates,
+    new_replica_candidates,
+    shortage,
+)
+from restate_node.types.nodes import (
+    MetadataServerState,
+    Node,
+    NodesConfiguration,
+    Role,
+    StorageState,
+    WorkerState,
+)
+from restate_node.types.partitions import EpochMetadata, PartitionTable
+
+
+class Step(Enum):
+    """The steps, in their order."""
+
+    DRAIN = "drain"
+    LEADERS = "leaders"
+    REPLICAS = "replicas"
+    OPEN_SEGMENTS = "open-segments"
+    RELEASE = "release"
+    OLD_SEGMENTS = "old-segments"
+    VOTE = "vote"
+    REMOVAL = "removal"
+
+
+@dataclass(frozen=True, slots=True)
+class Retirement:
+    """The retirement of `node` in a cluster as it is now."""
+
+    node: Node
+    nodes: NodesConfiguration
+    logs: Logs
+    table: PartitionTable
+    epochs: Mapping[PartitionId, EpochMetadata]
+    dead: frozenset[PlainNodeId]
+
+    def remaining(self) -> dict[Step, int]:
+        """The steps that are left, in order, each with the number of things that it changes."""
+        node, epochs = self.node, self.epochs.values()
+        segments = len(ended_loglets(self.logs, node.id)) + len(open_segments(self.logs, node.id))
+        counts = {
+            Step.DRAIN: int(self.drained() != node),
+            Step.LEADERS: sum(_leads(node, epoch) for epoch in epochs),
+            Step.REPLICAS: sum(node.id in epoch.replicas for epoch in epochs),
+            Step.OPEN_SEGMENTS: len(self.open_logs()),
+            Step.RELEASE: int(segments > 0 and node.storage_state not in LEFT),
+            Step.OLD_SEGMENTS: segments,
+            Step.VOTE: int(_votes(node)),
+            Step.REMOVAL: 1,
+        }
+        return {step: count for step, count in counts.items() if count}
+
+    def drained(self) -> Node:
+        """The node in states in which it gets nothing new."""
+        node = self.node
+        if node.has_role(Role.WORKER) and node.worker_state is not WorkerState.DISABLED:
+            node = replace(node, worker_state=WorkerState.DRAINING)
+        if node.storage_state.can_write:
+            state = StorageState.DATA_LOSS if self._blocks_a_log() else StorageState.READ_ONLY
+            node = replace(node, storage_state=state)
+        return node
+
+    def open_logs(self) -> list[LogId]:
+        """The logs that need a new segment, because the node stores or sequences their last one."""
+        node, found = self.node.id, list[LogId]()
+        for log, chain in sorted(self.logs.chains.items()):
+            tail = chain.tail
+            sequences = isinstance(tail, ReplicatedSegment) and tail.params.sequencer.id == node
+            if sequences or any(node in last.params.nodeset for last in chain.replicated[-1:]):
+                found.append(log)
+        return found
+
+    def refusal(self) -> str | None:
+        """Why the node cannot retire now, and what to do about it. None if it can."""
+        reasons = (*self._shortages(), *self._frozen(), *self._records_at_risk())
+        return f"N{self.node.id} cannot retire: {reasons[0]}" if reasons else None
+
+    def warnings(self) -> list[str]:
+        """What gets worse, although no data loses a copy."""
+        voters = [node for node in self._others() if _votes(node)]
+        fragile: list[str] = []
+        if _votes(self.node) and len(voters) == 2:
+            fragile.append("metadata members")
+        replication = self.logs.configuration.replication
+        servers = new_nodeset_candidates(self._others())
+        if self.node.has_role(Role.LOG_SERVER) and len(servers) == replication.copies > 1:
+            fragile.append("log servers")
+        text = "the cluster stops while one of the remaining {} is down: add a node"
+        return [text.format(" or ".join(fragile))] if fragile else []
+
+    # ------------------------------------------------------------ what must remain
+
+    def _others(self) -> list[Node]:
+        """The living nodes that stay."""
+        absent = self.dead | {self.node.id}
+        return [node for node in self.nodes.members() if node.id not in absent]
+
+    def _shortages(self) -> Iterator[str]:
+        node, others = self.node, self._others()
+        of_logs = self.logs.configuration.replication
+        advice = "add or start a node, or lower the replication"
+        if node.has_role(Role.LOG_SERVER) and (
+            lacking := shortage(of_logs, new_nodeset_candidates(others))
+        ):
+            yield f"too few living log servers would remain ({lacking}); {advice}"
+        if node.has_role(Role.WORKER) and (
+            lacking := shortage(self._partition_replication(), new_replica_candidates(others))
+        ):
+            yield f"too few living workers would remain ({lacking}); {advice}"
+        if _votes(node) and (lacking := self._lacking_voters(of_logs)):
+            yield (
+                f"too few living metadata members would remain ({lacking}); start one, or add one "
+                "with `restatectl metadata-server add-node`"
+            )
+        for role in (Role.ADMIN, Role.HTTP_INGRESS):
+            if node.has_role(role) and not any(other.has_role(role) for other in others):
+                yield f"no other living node has the role {role.value}; add or start one"
+
+    def _partition_replication(self) -> ReplicationProperty:
+        """Partitions that run on every worker must keep as many copies as their logs."""
+        return self.table.replication or self.logs.configuration.replication
+
+    def _lacking_voters(self, of_logs: ReplicationProperty) -> str | None:
+        """The smaller group needs a living majority, and as many copies as the records have."""
+        members = sum(_votes(node) for node in self.nodes.members())
+        living = sum(_votes(node) for node in self._others())
+        needed = max((members - 1) // 2 + 1, min(members, of_logs.copies))
+        return f"available={living} but needed={needed}" if living < needed else None
+
+    def _frozen(self) -> Iterator[str]:
+        for partition, epoch in sorted(self.epochs.items()):
+            if epoch.placement_policy.is_frozen and self.node.id in latest_set(epoch):
+                frozen = "placement"
+            elif epoch.leadership_policy.is_frozen and _leads(self.node, epoch):
+                frozen = "leadership"
+            else:
+                continue
+            yield (
+                f"the {frozen} of partition {partition} is frozen; use `restatectl partitions "
+                f"{frozen} unfreeze {partition}`"
+            )
+
+    def _records_at_risk(self) -> Iterator[str]:
+        node = self.node
+        if node.has_role(Role.LOG_SERVER) and (
+            self.logs.configuration.kind is not ProviderKind.REPLICATED
+        ):
+            yield "new logs are not replicated; set the log provider to replicated"
+        for log, chain in sorted(self.logs.chains.items()):
+            for segment in chain.replicated:
+                if node.id not in segment.params.nodeset:
+                    continue
+                if not can_move_segments(self.nodes, [node.id]):
+                    yield "other nodes run a release that cannot move its records; upgrade them"
+                    return
+                if not self._has_all_records(segment.params):
+                    yield (
+                        f"records of segment {segment.index} of log {log} may exist only on log "
+                        "servers that are down or have lost their data; start or repair them"
+                    )
+
+    def _has_all_records(self, params: ReplicatedParams) -> bool:
+        """Whether the living members include one of every write quorum."""
+        quorum = NodesetChecker(params.nodeset, self.nodes, params.replication)
+        return quorum.proves(quorum.members - self.dead)
+
+    def _blocks_a_log(self) -> bool:
+        """Whether the node is dead, and an open segment has no write quorum without it."""
+        if self.node.id not in self.dead:
+            return False
+        for segment in open_segments(self.logs, self.node.id).values():
+            quorum = NodesetChecker(segment.params.nodeset, self.nodes, segment.params.replication)
+            if not quorum.write_quorum(quorum.writable - {self.node.id}):
+                return True
+        return False
+
+
+def _votes(node: Node) -> bool:
+    return node.metadata_server_state is MetadataServerState.MEMBER
+
+
+def _leads(node: Node, epoch: EpochMetadata) -> bool:
+    return epoch.leader is not None and epoch.leader.id == node.id

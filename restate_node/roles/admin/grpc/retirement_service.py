@@ -1,0 +1,154 @@
+"""Retires nodes for operators: `RetireNode`. `protocol.retirement` decides.
+
+Each call reads the metadata from its store, takes the first remaining step, and returns. For the
+steps that the controller and the writers of the logs carry out, it only reports what is left. So
+the service keeps no state, and the caller may repeat its call at any admin node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, assert_never
+
+import structlog
+
+from restate_node.bifrost.errors import LogError
+from restate_node.bifrost.log import Bifrost, SegmentRequest
+from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
+from restate_node.cluster.metadata_client import MetadataClient
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.fanout import ask_each
+from restate_node.protocol.retirement import Retirement, Step
+from restate_node.roles.admin.controller.epochs import read_epochs
+from restate_node.roles.admin.controller.liveness import Liveness, dead_in
+from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.messages.grpc_status import (
+    GrpcError,
+    StatusCode,
+    as_status,
+    invalid_argument,
+)
+from restate_node.types.messages.metadata import (
+    MembershipReply,
+    MembershipVerdict,
+    RemoveFromMetadataCluster,
+)
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
+from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
+from restate_node.wire.pb import operator_pb2 as messages
+from restate_node.wire.storage_codec import CodecError
+
+logger = structlog.get_logger(__name__)
+
+REMOVE_TIMEOUT_S: Final = 3.0
+LOGS_PER_CALL_MAX: Final = 8
+_NODES: Final = MetadataKind.NODES_CONFIGURATION
+
+
+class RetirementService:
+    """The handler; errors are GrpcErrors. After INTERNAL, the caller repeats the call."""
+
+    def __init__(
+        self,
+        metadata: MetadataCache,
+        store: MetadataClient,
+        bifrost: Bifrost,
+        fabric: Fabric,
+        liveness: Liveness,
+    ) -> None:
+        self._metadata = metadata
+        self._store = store
+        self._bifrost = bifrost
+        self._fabric = fabric
+        self._liveness = liveness
+
+    async def retire_node(self, request: messages.RetireNodeRequest) -> messages.RetireNodeResponse:
+        with as_status(StatusCode.INTERNAL, MetadataError, CodecError, LogError):
+            retirement = await self._read(PlainNodeId(request.node))
+            if retirement is None:
+                return messages.RetireNodeResponse()
+            steps, refusal = retirement.remaining(), retirement.refusal()
+            if refusal is None and not request.dry_run:
+                await self._take(next(iter(steps)), retirement)
+        return messages.RetireNodeResponse(
+            steps=[messages.RetirementStep(name=s.value, count=n) for s, n in steps.items()],
+            refusal=refusal,
+            warnings=() if refusal else retirement.warnings(),
+        )
+
+    async def _read(self, number: PlainNodeId) -> Retirement | None:
+        """None if the node has been removed."""
+        if (stored := await self._store.get(KEY_OF[_NODES])) is not None:
+            self._metadata.install_blob(_NODES, stored.data)
+        nodes, table = self._metadata.nodes.value, self._metadata.partition_table.value
+        if nodes.is_tombstone(number):
+            return None
+        if (node := nodes.node(number)) is None:
+            raise invalid_argument(f"N{number} is not a member of the cluster")
+        epochs = await read_epochs(self._store, table.partitions)
+        logs = await self._bifrost.chains()
+        return Retirement(node, nodes, logs, table, epochs, dead_in(self._liveness.states.value))
+
+    async def _take(self, step: Step, retirement: Retirement) -> None:
+        node = retirement.node
+        match step:
+            case Step.DRAIN:
+                await self._replace(node, retirement.drained())
+            case Step.OPEN_SEGMENTS:
+                await self._extend_logs(retirement)
+            case Step.RELEASE:
+                await self._replace(node, replace(node, storage_state=StorageState.GONE))
+            case Step.VOTE:
+                await self._remove_vote(retirement)
+            case Step.REMOVAL:
+                await self._edit(node, lambda nodes: nodes.removed(node.id, nodes.modified_at))
+            case Step.LEADERS | Step.REPLICAS | Step.OLD_SEGMENTS:
+                return
+            case _:
+                assert_never(step)
+        logger.info("retirement step taken", retiring=f"N{node.id}", step=step.value)
+
+    async def _extend_logs(self, retirement: Retirement) -> None:
+        """The writers usually do this by themselves, but not for a log that an operator sealed."""
+        for log in retirement.open_logs()[:LOGS_PER_CALL_MAX]:
+            epoch = retirement.epochs.get(PartitionId(log))
+            leader = None if epoch is None else epoch.leader
+            sequencer = leader if leader in self._liveness.alive.value else None
+            index = retirement.logs.chains[log].tail.index
+            await self._bifrost.reconfigure(log, index, SegmentRequest(sequencer=sequencer))
+
+    async def _remove_vote(self, retirement: Retirement) -> None:
+        """Only the leader can remove a member. It then writes that to the nodes configuration."""
+        order = RemoveFromMetadataCluster(retirement.node.id)
+        servers = [node.id for node in retirement.nodes.with_role(Role.METADATA_SERVER)]
+        reason = "no metadata server leads"
+        async for _, reply in ask_each(
+            self._fabric, servers, order, MembershipReply, timeout_s=REMOVE_TIMEOUT_S
+        ):
+            if not isinstance(reply, MembershipReply):
+                continue
+            if reply.verdict in (MembershipVerdict.DONE, MembershipVerdict.NOT_A_MEMBER):
+                return
+            if reply.verdict is not MembershipVerdict.NOT_LEADER:
+                reason = reply.reason
+        raise GrpcError(StatusCode.INTERNAL, f"N{order.node} is still a metadata member: {reason}")
+
+    async def _replace(self, judged: Node, changed: Node) -> None:
+        await self._edit(judged, lambda nodes: nodes.updated(changed, nodes.modified_at))
+
+    async def _edit(
+        self, judged: Node, change: Callable[[NodesConfiguration], NodesConfiguration]
+    ) -> None:
+        """If the node has changed since the decision, do nothing: the next call decides again."""
+
+        def edit(blob: bytes | None) -> bytes | None:
+            assert blob is not None, "the nodes configuration of a member exists"
+            nodes = decode_nodes_configuration(blob)
+            is_same = nodes.node(judged.id) == judged
+            return encode_nodes_configuration(change(nodes)) if is_same else None
+
+        if (blob := await self._store.update(KEY_OF[_NODES], edit)) is not None:
+            self._metadata.install_blob(_NODES, blob)
