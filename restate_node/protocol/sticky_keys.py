@@ -6,7 +6,10 @@ there before it chooses again, as the sticky partitioner of a Kafka producer doe
 therefore share appends, syncs and transactions, however many partitions there are. Over time, all
 partitions of the node get the same share.
 
-Driven by `roles.http_ingress.submission`.
+Calls of handlers are spread over all partitions instead. Both avoid partitions that are
+unavailable.
+
+Driven by `roles.http_ingress.submission` and `roles.worker.invoker.commands`.
 """
 
 from __future__ import annotations
@@ -33,6 +36,16 @@ class Distance(IntEnum):
     REMOTE = 1
     UNAVAILABLE = 2
     """The partition has no leader, or takes no new work."""
+
+
+def available_key(service: str, distance: Callable[[int], Distance], rng: Random) -> int:
+    """A random key of the service: that of an available partition, if the draws find one."""
+    key = _draw(service, rng)
+    for _ in range(DRAWS_MAX):
+        if distance(key) is not Distance.UNAVAILABLE:
+            break
+        key = _draw(service, rng)
+    return key
 
 
 class StickyKeys:
@@ -62,8 +75,12 @@ class StickyKeys:
     def _nearest(self, service: str) -> tuple[Distance, int]:
         drawn: dict[Distance, int] = {}
         for _ in range(DRAWS_MAX):
-            key = partition_key_of_bucket(service, self._rng.randrange(SERVICE_BUCKETS))
+            key = _draw(service, self._rng)
             drawn[self._distance(key)] = key
             if Distance.LOCAL in drawn:
                 break
         return min(drawn.items())
+
+
+def _draw(service: str, rng: Random) -> int:
+    return partition_key_of_bucket(service, rng.randrange(SERVICE_BUCKETS))

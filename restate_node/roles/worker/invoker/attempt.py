@@ -298,8 +298,9 @@ class Attempt:
         scope = checked_scope(meaning, self._context.services.cluster_format)
         callee = None
         if isinstance(meaning, Call):
-            schema, defaults = self._context.services.schema.value, self._context.services.defaults
-            callee = look_up(meaning, schema, defaults, self._context.rng)
+            services, rng = self._context.services, self._context.rng
+            schema = services.schema.value
+            callee = look_up(meaning, schema, services.defaults, services.distance, rng)
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
     def _entries_read_at_suspension(self) -> int:

@@ -7,10 +7,12 @@ of a call what it found: the kind of the target, the id, and the retention times
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 from typing import Final
 
 from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.sticky_keys import Distance, available_key
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import raw_id
@@ -25,7 +27,6 @@ from restate_node.types.execution.journal_commands import (
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import ServiceType, Target, TargetKind
-from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.types.wal import Callee
 
 
@@ -64,7 +65,13 @@ def checked_scope(meaning: Meaning, cluster_format: ClusterFormat) -> str | None
     return scope
 
 
-def look_up(call: Call, schema: Schema, defaults: HandlerDefaults, rng: Random) -> Callee:
+def look_up(
+    call: Call,
+    schema: Schema,
+    defaults: HandlerDefaults,
+    distance: Callable[[int], Distance],
+    rng: Random,
+) -> Callee:
     """Look up the target of a call in the schema. Raises CommandRefused."""
     resolved = schema.handler(call.service, call.handler, defaults)
     if resolved is None:
@@ -74,7 +81,10 @@ def look_up(call: Call, schema: Schema, defaults: HandlerDefaults, rng: Random) 
         text = f"{call.service} is called with a key, and is a service: call it without one"
         raise CommandRefused(text, ErrorCode.UNSUPPORTED_COMMAND)
     target = Target(resolved.kind, call.service, call.handler, call.key, call.scope)
-    key = target.partition_key(call.idempotency_key, rng.randrange(SERVICE_BUCKETS))
+    if target.kind.is_keyed or target.scope is not None or call.idempotency_key:
+        key = target.partition_key(call.idempotency_key, 0)
+    else:
+        key = available_key(call.service, distance, rng)
     identity = raw_id(key, target.known_uuid(call.idempotency_key) or rng.getrandbits(128) or 1)
     return Callee(identity, resolved.kind, resolved.retention())
 

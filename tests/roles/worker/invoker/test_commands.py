@@ -7,8 +7,10 @@ from typing import Final
 
 import pytest
 
+from restate_node.protocol.sticky_keys import Distance
 from restate_node.roles.worker.invoker.commands import CommandRefused, check, look_up
 from restate_node.types.execution.attempts import ErrorCode
+from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.journal import FIRST_CUSTOM, MessageType
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.schema import (
@@ -27,6 +29,10 @@ DEFAULTS: Final = HandlerDefaults()
 READ: Final = MessageType.GET_LAZY_STATE_COMMAND
 WRITE: Final = MessageType.SET_STATE_COMMAND
 PROMISE: Final = MessageType.PEEK_PROMISE_COMMAND
+
+
+def everywhere(_: int) -> Distance:
+    return Distance.REMOTE
 
 
 def schema() -> Schema:
@@ -96,11 +102,27 @@ def test_calls_that_cannot_be(
     """Goal: a wrong call fails the attempt with its reason. Method: a table of wrong calls."""
     call = Call(service, handler, key, b"", (), None, 1, 2)
     with pytest.raises(CommandRefused, match=text) as refused:
-        look_up(call, schema(), DEFAULTS, Random(1))
+        look_up(call, schema(), DEFAULTS, everywhere, Random(1))
     assert refused.value.failure.error_code is code
+
+
+@pytest.mark.parametrize(("idempotency_key", "stuck_too"), [(None, False), ("k", True)])
+def test_calls_avoid_a_stuck_partition(idempotency_key: str | None, stuck_too: bool) -> None:
+    """Goal: only calls that need it go there. Method: the lower half of all keys is stuck."""
+
+    def distance(key: int) -> Distance:
+        return Distance.UNAVAILABLE if key < 2**63 else Distance.REMOTE
+
+    rng, keys = Random(1), set()
+    for number in range(50):
+        own_key = idempotency_key and f"{idempotency_key}{number}"
+        call = Call("service", "SERVICE", "", b"", (), own_key, 1, 2)
+        keys.add(partition_key_of_id(look_up(call, schema(), DEFAULTS, distance, rng).invocation))
+    assert len(keys) > 30
+    assert (Distance.UNAVAILABLE in map(distance, keys)) is stuck_too
 
 
 def test_an_object_may_have_an_empty_key() -> None:
     """Goal: the empty text is a key like others. Method: call an object with it."""
     call = Call("virtual_object", "OBJECT_SHARED", "", b"", (), None, 1, 2)
-    assert look_up(call, schema(), DEFAULTS, Random(1)).kind is TargetKind.OBJECT_SHARED
+    assert look_up(call, schema(), DEFAULTS, everywhere, Random(1)).kind is TargetKind.OBJECT_SHARED
