@@ -147,5 +147,5 @@ def _context(node: Node, options: SnapshotOptions) -> WorkerContext:
         rng=Random(os.urandom(8)),
         options=replace(node.options.worker, snapshots=options),
         listeners=no_listeners,
-        services=services_of(node),
+        services=services_of(node, node.parts.calls),
     )

@@ -3,7 +3,8 @@
 
     clock, 100 ms ──▶┐                       ┌──▶ fabric (gossip lane): tell, ask
     gossip received ─┤─▶ FailureDetector ────┤──▶ states, alive, leaders   (watches)
-    nodes watch ────▶┘                       └──▶ one log line per node that changed
+    nodes watch ────▶┘                       ├──▶ fabric: probes, and detours around broken links
+                │                            └──▶ one log line per node or link that changed
                 └─▶ ClockSkews ──────────────────▶ one warning per node whose clock is wrong,
                                                    and the clock of the cluster
 
@@ -31,14 +32,37 @@ from restate_node.cluster.cluster_clock import ClusterClock
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.clock_skew import ClockSkews
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.gossip.detector import FailureDetector
-from restate_node.protocol.gossip.effects import Ask, Effect, LeadersChanged, Send, StatesChanged
+from restate_node.protocol.gossip.effects import (
+    Ask,
+    Effect,
+    LeadersChanged,
+    LinksChanged,
+    Probe,
+    Send,
+    StatesChanged,
+)
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
-from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, PlainNodeId
+from restate_node.types.data_format import Feature
+from restate_node.types.ids import (
+    GenerationalNodeId,
+    LeaderEpoch,
+    PartitionId,
+    PlainNodeId,
+    plain_text,
+)
 from restate_node.types.messages.fabric import Peer, RpcFailure, Swimlane
-from restate_node.types.messages.gossip import AskGossip, Gossip, Leadership, NodeLiveness, Phase
+from restate_node.types.messages.gossip import (
+    AskGossip,
+    BrokenLink,
+    Gossip,
+    Leadership,
+    NodeLiveness,
+    Phase,
+)
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.options.gossip import GossipOptions
 
@@ -61,6 +85,7 @@ class Membership:
         clock: Clock,
         rng: random.Random,
         disk_is_full: Callable[[], bool] = lambda: False,
+        cluster_format: ClusterFormat = ALL_FEATURES,
     ) -> None:
         """This node reports the result of `disk_is_full` in its gossip."""
         self._me = me
@@ -72,6 +97,8 @@ class Membership:
         self._loop = asyncio.get_running_loop()
         now = clock.monotonic()
         self._disk_is_full = disk_is_full
+        self._cluster_format = cluster_format
+        self._broken_links: tuple[BrokenLink, ...] = ()
         self._detector = FailureDetector(me, clock.unix_ms(), options, rng, now)
         self._announcement: asyncio.TimerHandle | None = None
         self._clocks = ClockSkews(options)
@@ -81,9 +108,12 @@ class Membership:
         self.states: Watch[Mapping[PlainNodeId, NodeLiveness]] = Watch(self._detector.states())
         self.alive: Watch[frozenset[GenerationalNodeId]] = Watch(frozenset())
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
+        self.out_of_reach: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
+        """The members that this node can call neither directly nor through a third node."""
 
     def start(self, tasks: TaskCenter) -> None:
         """Start to receive gossip and to tick."""
+        self._fabric.reroute({})
         self._fabric.router.on(Gossip, self._on_gossip)
         self._fabric.router.on(AskGossip, self._on_ask)
         tasks.spawn(TaskKind.MEMBERSHIP, "membership", self._run())
@@ -117,8 +147,12 @@ class Membership:
         milliseconds.
         """
         self._act(self._detector.announce(Leadership(partition, epoch, self._me)))
-        if self._announcement is None:
-            self._announcement = self._loop.call_later(ANNOUNCEMENT_DELAY_S, self._flush)
+        self._flush_soon()
+
+    def withdraw_leadership(self, partition: PartitionId) -> None:
+        """Announce that this node no longer leads the partition. There may be no successor."""
+        self._act(self._detector.withdraw(partition))
+        self._flush_soon()
 
     # ------------------------------------------------------------ what roles ask
 
@@ -134,6 +168,10 @@ class Membership:
     def full_disks(self) -> Mapping[PlainNodeId, float]:
         """The nodes whose disk is full, and for how many seconds."""
         return self._detector.full_disks(self._clock.monotonic())
+
+    def broken_links(self) -> tuple[BrokenLink, ...]:
+        """The broken links between living members, those of other nodes included."""
+        return self._broken_links
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
         """How many milliseconds the clocks of living nodes are ahead of most others."""
@@ -171,6 +209,9 @@ class Membership:
         self._follow_members()
         self._detector.own_disk(self._disk_is_full(), self._clock.monotonic())
         self._act(self._detector.tick(*self._now(), self._is_connected))
+        has_detours = self._cluster_format.has(Feature.DETOURS)
+        answered = self._fabric.take_answered() if has_detours else self.states.value
+        self._act(self._detector.judge_links(answered, self._clock.monotonic()))
 
     def _is_connected(self, node: PlainNodeId) -> bool:
         return self._fabric.is_connected(node, Swimlane.GOSSIP)
@@ -206,6 +247,10 @@ class Membership:
         self._follow_members()
         self._act(self._detector.enter(phase, *self._now()))
 
+    def _flush_soon(self) -> None:
+        if self._announcement is None:
+            self._announcement = self._loop.call_later(ANNOUNCEMENT_DELAY_S, self._flush)
+
     def _flush(self) -> None:
         self._announcement = None
         self._act(self._detector.flush(*self._now()))
@@ -225,6 +270,12 @@ class Membership:
                     for peer in peers:
                         request = AskGossip(gossip)
                         self._fabric.submit(peer, request, self._on_answer, timeout_s=ASK_TIMEOUT_S)
+                case Probe(peers):
+                    for peer in peers:
+                        self._fabric.probe(peer)
+                case LinksChanged(broken, out_of_reach):
+                    self._follow_links(broken)
+                    self.out_of_reach.set(out_of_reach)
                 case StatesChanged(states, alive):
                     self._log_changes(states)
                     self.states.set(states)
@@ -237,6 +288,21 @@ class Membership:
     def _on_answer(self, answer: msgspec.Struct | RpcFailure) -> None:
         if isinstance(answer, Gossip):
             self._receive(answer)
+
+    def _follow_links(self, broken: tuple[BrokenLink, ...]) -> None:
+        me = self._me.id
+        before, self._broken_links = self._broken_links, broken
+        own = [link for link in broken if link.source == me]
+        self._fabric.reroute({to.target: to.through for to in own if to.through is not None})
+        for link in broken:
+            if me in (link.source, link.target) and link not in before:
+                through = "none" if link.through is None else plain_text(link.through)
+                logger.warning("link between nodes is broken", link=_text(link), detour=through)
+        still_broken = set(map(_text, broken))
+        for link in before:
+            are_up = NodeLiveness.DEAD not in map(self.state_of, (link.source, link.target))
+            if me in (link.source, link.target) and are_up and _text(link) not in still_broken:
+                logger.info("link between nodes works again", link=_text(link))
 
     def _log_changes(self, states: Mapping[PlainNodeId, NodeLiveness]) -> None:
         before = self.states.value
@@ -257,3 +323,7 @@ class Membership:
             )
         else:
             logger.info("wall clocks agree again", node=f"N{node}")
+
+
+def _text(link: BrokenLink) -> str:
+    return f"{plain_text(link.source)}->{plain_text(link.target)}"

@@ -160,6 +160,9 @@ class MetadataCache:
         member = self.nodes.value.node(node)
         return member.address if member is not None else None
 
+    def is_member_address(self, address: str) -> bool:
+        return any(member.address == address for member in self.nodes.value.members())
+
     def generation_of(self, node: PlainNodeId) -> int:
         member = self.nodes.value.node(node)
         return member.current_generation.generation if member is not None else 0

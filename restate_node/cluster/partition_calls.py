@@ -113,8 +113,10 @@ class PartitionCalls:
 
     def distance(self, partition_key: int) -> Distance:
         """How far away the leader for a key is."""
-        _, leader = self._route(partition_key)
-        if leader is None or self.no_room(partition_key):
+        partition, leader = self._route(partition_key)
+        if partition is None or leader is None:
+            return Distance.UNAVAILABLE
+        if self._leaders.leaders.value[partition.id].has_ended or self.no_room(partition_key):
             return Distance.UNAVAILABLE
         return Distance.LOCAL if leader == self._metadata.me else Distance.REMOTE
 

@@ -25,6 +25,10 @@ class Directory(Protocol):
         """The advertised address. None for an unknown or removed node."""
         ...
 
+    def is_member_address(self, address: str) -> bool:
+        """Whether a member advertises this address."""
+        ...
+
     def generation_of(self, node: PlainNodeId) -> int:
         """The newest known generation. 0 for an unknown node."""
         ...

@@ -5,13 +5,14 @@
 
 A role does not know whether the role that it calls runs in the same process. So operators can
 distribute roles over processes as they like. Calls to this node skip the encoding, because messages
-are immutable.
+are immutable. Nor does a role know whether its calls take a detour around a broken link.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Container, Mapping
 from functools import partial
 from typing import Final, TypeVar
 
@@ -22,16 +23,18 @@ from restate_node.fabric.incoming import IncomingConnection
 from restate_node.fabric.loopback import Loopback
 from restate_node.fabric.outgoing import OPENING_TIMEOUT_S, OnReply, PendingCall
 from restate_node.fabric.pool import LinkPool
+from restate_node.fabric.relay import Relays
 from restate_node.fabric.router import Router
 from restate_node.protocol.secret_proofs import Accepting
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
+from restate_node.types.messages.fabric import Ping, Pong, RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
 
 CALL_TIMEOUT_S: Final = 5.0
+PROBE_TIMEOUT_S: Final = 1.0
 STRANGERS_MAX: Final = 128
 """Connections whose first frame has not arrived. With one more, the oldest of them is closed."""
 
@@ -62,6 +65,10 @@ class Fabric:
         self._loopback = Loopback(self.router)
         self._loop = asyncio.get_running_loop()
         self._incoming: dict[IncomingConnection, None] = {}
+        self._relays = Relays(transport, directory, tasks)
+        self.detours: Mapping[PlainNodeId, PlainNodeId] = {}
+        """The third node for each peer whose link is broken. `reroute` sets it."""
+        self.router.on(Ping, lambda _peer, _ping, reply: reply(Pong()))
         transport.accept(self._accept)
 
     async def call(
@@ -124,6 +131,26 @@ class Fabric:
         """Whether a connection from this node to that one is open."""
         return self._pool.is_connected(node, lane)
 
+    def probe(self, node: PlainNodeId) -> None:
+        """Give the node something to answer on the direct link. See `take_answered`."""
+        self.submit(node, Ping(), lambda _: None, timeout_s=PROBE_TIMEOUT_S)
+
+    def take_answered(self) -> Container[PlainNodeId]:
+        """The nodes that have answered on their direct links since the last call, however late."""
+        return self._pool.take_answered()
+
+    def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
+        """Call these nodes through their third nodes from now on, and all others directly."""
+        self.detours = detours
+        self._pool.reroute(detours)
+
+    def seek_detours(self) -> None:
+        """Until `reroute`, try a relay of any connected node when a direct connection fails.
+
+        A node that starts has no gossip yet, and must reach the leader of the metadata servers.
+        """
+        self._pool.seeks_detours = True
+
     def hang_up(self, node: PlainNodeId, reason: str) -> None:
         """Close the connections to a node."""
         self._pool.drop(node, reason)
@@ -151,7 +178,7 @@ class Fabric:
             strangers[0].close("no first frame, and too many new connections")
         proofs = Accepting(self._secret, self._rng)
         incoming = IncomingConnection(
-            connection, self._directory, self.router, self._forget, proofs
+            connection, self._directory, self.router, self._relays, self._forget, proofs
         )
         self._incoming[incoming] = None
         return incoming

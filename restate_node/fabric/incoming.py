@@ -3,6 +3,8 @@
     connected ─proofs, if wanted─▶ ─Hello ok─▶ open ──▶ closed
          └────refused / no greeting in time / garbage ───▲
 
+After an `OpenRelay`, the connection serves no more calls: its frames belong to a `fabric.relay`.
+
 The transport sends all replies of one turn of the loop in one write.
 """
 
@@ -17,6 +19,7 @@ import msgspec
 import structlog
 
 from restate_node.fabric.directory import Directory
+from restate_node.fabric.relay import Relay, Relays
 from restate_node.fabric.router import Router
 from restate_node.protocol.handshake import answer
 from restate_node.protocol.secret_proofs import Accepting
@@ -24,6 +27,7 @@ from restate_node.runtime.ports import FrameConnection, FrameLimits
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.messages.fabric import (
     Hello,
+    OpenRelay,
     Peer,
     Proof,
     Refused,
@@ -69,6 +73,7 @@ class IncomingConnection:
         connection: FrameConnection,
         directory: Directory,
         router: Router,
+        relays: Relays,
         on_closed: Callable[[IncomingConnection], None],
         proofs: Accepting,
     ) -> None:
@@ -76,6 +81,8 @@ class IncomingConnection:
         self._on_closed = on_closed
         self._directory = directory
         self._router = router
+        self._relays = relays
+        self._relay: Relay | None = None
         self._proofs = proofs
         self._peer: Peer | None = None
         self._peer_versions = b""
@@ -98,14 +105,18 @@ class IncomingConnection:
                     return
                 if self._peer is None:
                     self._greet(frame)
-                else:
+                elif self._relay is None:
                     self._serve(self._peer, decode_frame(frame))
+                else:
+                    self._relay.forward(frame)
         except MalformedFrame as error:
             self._hang_up(f"malformed frame: {error}")
 
     def connection_lost(self, reason: str) -> None:
         self._closed = True
         self._impatience.cancel()
+        if self._relay is not None:
+            self._relay.close(reason)
         self._on_closed(self)
 
     def close(self, reason: str) -> None:
@@ -147,7 +158,11 @@ class IncomingConnection:
             logger.warning("malformed request", peer=str(peer), reason=str(error))
             self._reply(rpc_id, RpcFailure(RpcCode.MALFORMED, str(error)))
             return
-        self._router.dispatch(peer, request, partial(self._reply, rpc_id))
+        reply = partial(self._reply, rpc_id)
+        if type(request) is OpenRelay:
+            self._relay = self._relays.open(self._connection, request, reply)
+        else:
+            self._router.dispatch(peer, request, reply)
 
     def _reply(self, rpc_id: int, reply: msgspec.Struct | RpcFailure | None) -> None:
         if rpc_id == 0 or reply is None or self._closed:

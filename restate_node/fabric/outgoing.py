@@ -8,8 +8,9 @@ once: answered, expired, or lost with the connection.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -17,11 +18,12 @@ import msgspec
 from restate_node.fabric.directory import Directory
 from restate_node.protocol.handshake import hello, objection
 from restate_node.protocol.secret_proofs import WRONG, Connecting
-from restate_node.runtime.ports import FrameConnection, FrameLimits, Transport, Unreachable
+from restate_node.runtime.ports import FrameConnection, FrameLimits, FrameReceiver, Unreachable
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import (
+    OpenRelay,
     Peer,
     Proof,
     Refused,
@@ -54,6 +56,8 @@ BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Above this, a request fails with OVERLOADED, because the peer or the network is too slow."""
 
 OnReply = Callable[["msgspec.Struct | RpcFailure"], None]
+Connect = Callable[[str, Swimlane, FrameReceiver], Awaitable[FrameConnection]]
+"""`Transport.connect`, or the same through a third node."""
 
 
 class PendingCall(msgspec.Struct, frozen=True):
@@ -92,16 +96,17 @@ class OutgoingConnection:
         self._my_versions_bytes = b""
         self._sweep: asyncio.TimerHandle | None = None
         self._closed_because: str | None = None
+        self._successor: FrameReceiver | None = None
         self.peer: Peer | None = None
         self.is_open = False
+        self.has_answered = False
+        """Set when frames arrive. The owner clears it."""
 
-    async def open(
-        self, transport: Transport, address: str, lane: Swimlane, timeout_s: float
-    ) -> None:
+    async def open(self, connect: Connect, address: str, lane: Swimlane, timeout_s: float) -> None:
         """Connect and shake hands; raises RpcFailure. Cancellation closes the connection."""
         try:
             async with asyncio.timeout(timeout_s):
-                self._connection = await transport.connect(address, lane, self)
+                self._connection = await connect(address, lane, self)
                 greeting = hello(self._directory.identity(), lane.value)
                 self._proofs = Connecting(self._secret, self._rng, greeting)
                 self._connection.send(encode_handshake(self._proofs.first()))
@@ -114,6 +119,26 @@ class OutgoingConnection:
         finally:
             if self.peer is None:
                 self.close("handshake failed")
+
+    async def relay_to(
+        self, address: str, lane: Swimlane, receiver: FrameReceiver
+    ) -> FrameConnection:
+        """Ask the peer for a relay, and give this connection to `receiver`. Raises RpcFailure. A
+        failure or a cancellation closes the connection.
+        """
+        request, replies = OpenRelay(address, lane), asyncio.Queue[msgspec.Struct | RpcFailure](1)
+        method = rpc_catalog.method_of(request)
+        try:
+            self.submit(request, PendingCall(method, replies.put_nowait, math.inf, None))
+            if isinstance(reply := await replies.get(), RpcFailure):
+                raise reply
+            if not self.is_open or self._connection is None:
+                raise RpcFailure(RpcCode.UNREACHABLE, "the relay has ended")
+            self._successor = receiver
+            return self._connection
+        finally:
+            if self._successor is None:
+                self.close("no relay")
 
     def submit(self, request: msgspec.Struct, call: PendingCall) -> None:
         """Send a request. `on_reply` is called exactly once, after this method has returned."""
@@ -143,6 +168,10 @@ class OutgoingConnection:
         self.connection_lost(reason)
 
     def frames_received(self, frames: Sequence[bytes]) -> None:
+        if self._successor is not None:
+            self._successor.frames_received(frames)
+            return
+        self.has_answered = True
         try:
             for frame in frames:
                 if self._closed_because is not None:
@@ -225,6 +254,8 @@ class OutgoingConnection:
             self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
 
     def connection_lost(self, reason: str) -> None:
+        if self._successor is not None:
+            self._successor.connection_lost(reason)
         if self._closed_because is not None:
             return
         self._closed_because, self.is_open = reason, False

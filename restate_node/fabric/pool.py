@@ -7,6 +7,10 @@ after it is lost.
 While a link connects, its calls wait in a bounded queue, at most until their deadlines. After a
 failure, the link rejects calls with UNREACHABLE until its back-off has passed. So callers need not
 wait for a connect timeout each time.
+
+A peer with a *detour* is reached through the relay of a third node (`fabric.relay`). When the route
+to a peer changes, its connections are closed. So callers see what they see after any lost
+connection: pending calls fail and may have been executed, and no call overtakes one that succeeds.
 """
 
 from __future__ import annotations
@@ -14,14 +18,23 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from restate_node.fabric.directory import Directory
-from restate_node.fabric.outgoing import SWEEP_INTERVAL_S, OnReply, OutgoingConnection, PendingCall
-from restate_node.runtime.ports import Transport
+from restate_node.fabric.outgoing import (
+    SWEEP_INTERVAL_S,
+    Connect,
+    OnReply,
+    OutgoingConnection,
+    PendingCall,
+)
+from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport, Unreachable
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster_secret import ClusterSecret
@@ -31,6 +44,7 @@ from restate_node.wire import rpc_catalog
 
 WAITING_CALLS_MAX: Final = 4096
 BACKOFF: Final = Backoff(first_s=0.02, longest_s=1.0)
+REROUTED: Final = "the route has changed"
 
 Destination = PlainNodeId | str
 """A member by id, or any node by address."""
@@ -42,12 +56,19 @@ _WaitingCall = tuple[msgspec.Struct, PendingCall]
 @dataclass(slots=True)
 class _Link:
     connection: OutgoingConnection | None = None
-    connecting: bool = False
+    connecting: asyncio.Task[OutgoingConnection | RpcFailure] | None = None
+    through: Destination | None = None
+    """The third node of the last attempt to connect."""
+    is_abandoned: bool = False
     waiting: list[_WaitingCall] = field(default_factory=list[_WaitingCall])
     failures: int = 0
     blocked_until: float = 0.0
     last_failure: RpcFailure | None = None
     sweep: asyncio.TimerHandle | None = None
+
+    @property
+    def is_open(self) -> bool:
+        return self.connection is not None and self.connection.is_open
 
 
 class LinkPool:
@@ -72,6 +93,9 @@ class LinkPool:
         self._links = defaultdict[tuple[Destination, Swimlane], _Link](_Link)
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
+        self._detours: Mapping[PlainNodeId, PlainNodeId] = {}
+        self.seeks_detours = False
+        """Whether a link that cannot connect tries a connected peer as its third node."""
 
     def submit(self, destination: Destination, request: msgspec.Struct, call: PendingCall) -> None:
         """Send a request. The loop calls `on_reply` exactly once, after this method returns."""
@@ -108,7 +132,28 @@ class LinkPool:
     def is_connected(self, destination: Destination, lane: Swimlane) -> bool:
         """Whether the link is open."""
         link = self._links.get((destination, lane))
-        return link is not None and link.connection is not None and link.connection.is_open
+        return link is not None and link.is_open
+
+    def take_answered(self) -> set[Destination]:
+        """The destinations that have answered on a direct connection since the last call."""
+        answered: set[Destination] = set()
+        for (destination, _), link in self._links.items():
+            connection = link.connection
+            if connection is not None and connection.has_answered and link.through is None:
+                connection.has_answered = False
+                answered.add(destination)
+        return answered
+
+    def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
+        """Reach these peers through their third nodes, and all others directly. Calls that wait
+        for a connection take the new route.
+        """
+        self._detours, self.seeks_detours = detours, False
+        for (destination, lane), link in list(self._links.items()):
+            if link.through != self._third_node(destination, lane):
+                del self._links[destination, lane]
+                for request, call in _abandon(link):
+                    self.submit(destination, request, call)
 
     def drop(self, destination: Destination, reason: str) -> None:
         """Close all lanes to a destination, for example after a newer generation replaced it."""
@@ -135,16 +180,22 @@ class LinkPool:
     def _connect(self, destination: Destination, lane: Swimlane, link: _Link) -> None:
         if link.connecting:
             return
-        link.connecting = True
+        link.through = self._third_node(destination, lane)
         name = f"connect {_text(destination)} {lane.name}"
-        task = self._tasks.spawn(TaskKind.CONNECTION, name, self._open(destination, lane))
-        task.add_done_callback(lambda task: self._connected(link, task))
+        opening = self._open_link(destination, lane, link)
+        link.connecting = self._tasks.spawn(TaskKind.CONNECTION, name, opening)
+        link.connecting.add_done_callback(partial(self._connected, link))
+
+    def _third_node(self, destination: Destination, lane: Swimlane) -> PlainNodeId | None:
+        if lane is Swimlane.PROBE or isinstance(destination, str):
+            return None
+        return self._detours.get(destination)
 
     def _connected(self, link: _Link, task: asyncio.Task[OutgoingConnection | RpcFailure]) -> None:
         """The result of connecting. This is a callback, because a task that is cancelled before it
         starts runs no code.
         """
-        link.connecting = False
+        link.connecting = None
         waiting, link.waiting = link.waiting, []
         result: OutgoingConnection | RpcFailure
         if task.cancelled():
@@ -153,8 +204,8 @@ class LinkPool:
             result = RpcFailure(RpcCode.UNREACHABLE, f"{type(error).__name__}: {error}")
         else:
             result = task.result()
-        if self._closed and isinstance(result, OutgoingConnection):
-            result.close("the node is stopping")
+        if (self._closed or link.is_abandoned) and isinstance(result, OutgoingConnection):
+            result.close("the node is stopping" if self._closed else REROUTED)
         if isinstance(result, RpcFailure):
             self._back_off(link, result)
             for _, call in waiting:
@@ -175,24 +226,52 @@ class LinkPool:
         if link.waiting:
             link.sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
 
-    async def _open(
-        self, destination: Destination, lane: Swimlane
+    async def _open_link(
+        self, destination: Destination, lane: Swimlane, link: _Link
     ) -> OutgoingConnection | RpcFailure:
         """Return a failure instead of raising it. Cancellation closes the connection."""
+        try:
+            return await self._open(destination, lane, link.through)
+        except RpcFailure as failure:
+            seeks = self.seeks_detours and failure.code is RpcCode.UNREACHABLE
+            if seeks and (peers := self._connected_peers()):
+                link.through = self._rng.choice(peers)
+                with suppress(RpcFailure):  # The direct link's failure says more.
+                    return await self._open(destination, lane, link.through)
+            return failure
+
+    def _connected_peers(self) -> list[Destination]:
+        links = self._links.items()
+        return [peer for (peer, _), link in links if link.is_open and link.through is None]
+
+    async def _open(
+        self, destination: Destination, lane: Swimlane, through: Destination | None = None
+    ) -> OutgoingConnection:
+        """Connect and shake hands. Raises RpcFailure."""
         if isinstance(destination, str):
             address, expected = destination, None
         else:
             address, expected = self._directory.address_of(destination), destination
             if address is None:
-                return RpcFailure(RpcCode.UNKNOWN_NODE, f"N{destination} is not a member")
+                raise RpcFailure(RpcCode.UNKNOWN_NODE, f"N{destination} is not a member")
         connection = OutgoingConnection(
             self._directory, expected, self._encoding, self._secret, self._rng
         )
-        try:
-            await connection.open(self._transport, address, lane, self._opening_timeout_s)
-        except RpcFailure as failure:
-            return failure
+        connect: Connect = self._transport.connect
+        if through is not None:
+            connect = partial(self._connect_through, through)
+        await connection.open(connect, address, lane, self._opening_timeout_s)
         return connection
+
+    async def _connect_through(
+        self, through: Destination, address: str, lane: Swimlane, receiver: FrameReceiver
+    ) -> FrameConnection:
+        """A refusal of the third node says nothing about the peer: it is just unreachable."""
+        try:
+            third = await self._open(through, lane)
+            return await third.relay_to(address, lane, receiver)
+        except RpcFailure as failure:
+            raise Unreachable(f"no relay through {_text(through)}: {failure.message}") from None
 
     def _back_off(self, link: _Link, failure: RpcFailure) -> None:
         link.blocked_until = self._loop.time() + BACKOFF.pause_s(link.failures, self._rng)
@@ -202,6 +281,17 @@ class LinkPool:
     def _fail(self, on_reply: OnReply, failure: RpcFailure) -> None:
         """Each caller gets a copy: a shared exception would collect all their tracebacks."""
         self._loop.call_soon(on_reply, RpcFailure(failure.code, failure.message))
+
+
+def _abandon(link: _Link) -> list[_WaitingCall]:
+    """End a link. Returns the calls that it has not sent."""
+    link.is_abandoned = True
+    if link.connection is not None:
+        link.connection.close(REROUTED)
+    if link.connecting is not None:
+        link.connecting.cancel()
+    waiting, link.waiting = link.waiting, []
+    return waiting
 
 
 def _text(destination: Destination) -> str:

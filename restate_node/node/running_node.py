@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from restate_node.bifrost.auto_improvement import AutoImprovement
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
+from restate_node.cluster.contact import Contact
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node.ingress.supervisor import IngressSupervisor
@@ -69,6 +70,7 @@ class RunningNode:
 
     membership: Membership
     calls: PartitionCalls
+    contact: Contact
     log: LogParts
     log_server: LogServerParts | None
     worker: WorkerParts | None

@@ -20,6 +20,7 @@ from restate_node.bifrost.failover import Failover, alive_in
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.bifrost.segment_mover import SegmentMover
+from restate_node.cluster.contact import Contact
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node import start_roles
@@ -43,23 +44,27 @@ from restate_node.types.nodes import NodesConfiguration
 async def boot(node: BareNode) -> RunningNode:
     """Join the cluster and start the roles of the node. Raises BootError."""
     node.tasks.spawn(TaskKind.BACKGROUND, "disk space", node.disk_watch.run())
+    node.fabric.seek_detours()
     if node.metadata_server is not None:
         await node.metadata_server.start()
     me = await _join(node)
     membership = _start_membership(node, me)
     calls = PartitionCalls(node.cache, membership, node.fabric)
     calls.start(node.tasks)
+    contact = Contact(node.cache, membership)
+    node.tasks.spawn(TaskKind.MEMBERSHIP, "contact", contact.run())
     opened = await start_roles.open_log_server(node)
     await membership.compare_clocks()
     log = _start_log(node, membership)
     running = RunningNode(
         membership,
         calls,
+        contact,
         log,
         log_server=opened and start_roles.with_repairs(node, membership, log, opened),
-        worker=start_roles.start_worker(node, me, membership, log),
+        worker=start_roles.start_worker(node, me, membership, calls, log),
         admin=start_roles.start_admin(node, me, membership, log),
-        supervisor=start_roles.start_supervisor(node, membership, calls),
+        supervisor=start_roles.start_supervisor(node, membership, calls, contact),
     )
     own = OwnRows(me, node.options, log.bifrost, opened and opened.server)
     node.fabric.router.on(ReadNodeRows, own.answer)
@@ -114,6 +119,7 @@ def _start_membership(node: BareNode, me: GenerationalNodeId) -> Membership:
         node.ports.clock,
         node.ports.stream(),
         lambda: not node.disk_watch.has_room,
+        node.cluster_format,
     )
     membership.start(node.tasks)
     node.leaving.callback(membership.failing_over)

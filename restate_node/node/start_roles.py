@@ -13,6 +13,7 @@ import structlog
 
 from restate_node.bifrost.failover import alive_in
 from restate_node.bifrost.server_repair import ServerRepair
+from restate_node.cluster.contact import Contact
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.fabric.router import Reply
@@ -52,7 +53,7 @@ from restate_node.roles.worker.snapshots.repository import (
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Role
@@ -119,7 +120,11 @@ def with_repairs(
 
 
 def start_worker(
-    node: BareNode, me: GenerationalNodeId, membership: Membership, log: LogParts
+    node: BareNode,
+    me: GenerationalNodeId,
+    membership: Membership,
+    calls: PartitionCalls,
+    log: LogParts,
 ) -> WorkerParts | None:
     """Start the partitions of a worker. Any other node reports that it has none."""
     if not node.has_role(Role.WORKER):
@@ -129,7 +134,7 @@ def start_worker(
     listeners = LeadershipListeners(
         announce=membership.announce_leadership,
         on_leader=lambda log_id, _: log.improvement.look_after(log_id),
-        on_follower=lambda log_id, _: log.improvement.leave(log_id),
+        on_follower=partial(_stop_leading, membership, log),
     )
     context = WorkerContext(
         me=me,
@@ -148,7 +153,7 @@ def start_worker(
             lambda: node.cache.logs.value.configuration.replication,
         ),
         fabric=node.fabric,
-        services=services_of(node),
+        services=services_of(node, calls),
         cluster_format=node.cluster_format,
         record_limit=node.record_limit,
         disk_is_full=lambda: not node.disk_watch.has_room,
@@ -159,7 +164,14 @@ def start_worker(
     return WorkerParts(partitions, snapshots)
 
 
-def services_of(node: BareNode) -> Services:
+def _stop_leading(
+    membership: Membership, log: LogParts, log_id: LogId, partition: PartitionId
+) -> None:
+    log.improvement.leave(log_id)
+    membership.withdraw_leadership(partition)
+
+
+def services_of(node: BareNode, calls: PartitionCalls) -> Services:
     """What workers need to call services."""
     assert node.ports.services is not None, "a worker can call services"
     running_max = node.options.worker.invoker.concurrent_invocations_limit
@@ -176,6 +188,7 @@ def services_of(node: BareNode) -> Services:
         service_control,
         node.memory,
         node.cluster_format,
+        distance=calls.distance,
         slots=Slots(running_max, node.shares.queued_runs_max, node.cache.schema),
         meters=node.ports.meters,
         tracer=node.ports.tracer,
@@ -266,19 +279,21 @@ def start_admin(
 
 
 def start_supervisor(
-    node: BareNode, membership: Membership, calls: PartitionCalls
+    node: BareNode, membership: Membership, calls: PartitionCalls, contact: Contact
 ) -> IngressSupervisor | None:
     """Without a configured number, the processes start when the ingress first needs them."""
     if node.ports.processes is None:
         return None
-    parts = ingress_parts_of(node, calls, membership.clock)
+    parts = ingress_parts_of(node, calls, contact, membership.clock)
     supervisor = IngressSupervisor(node.ports.processes, parts, membership, node.fabric, node.tasks)
     if node.options.processes is not None:
         supervisor.start()
     return supervisor
 
 
-def ingress_parts_of(node: BareNode, calls: PartitionCalls, clock: Clock) -> IngressParts:
+def ingress_parts_of(
+    node: BareNode, calls: PartitionCalls, contact: Contact, clock: Clock
+) -> IngressParts:
     """What an ingress in the main process needs."""
     return IngressParts(
         options=node.options,
@@ -289,6 +304,7 @@ def ingress_parts_of(node: BareNode, calls: PartitionCalls, clock: Clock) -> Ing
         rng=node.ports.stream(),
         memory=node.memory,
         no_room=node.disk_watch.no_room,
+        cut_off=contact.cut_off,
         meters=node.ports.meters,
         tracer=node.ports.tracer,
     )

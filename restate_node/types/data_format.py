@@ -43,6 +43,7 @@ class Feature(Enum):
     DAILY_RATES = Format.THIRD, "rates per day (`types.execution.rules.Period`)"
     CHECKPOINTS = Format.THIRD, "replicas get stores from peers (`messages.checkpoints`)"
     MOVED_SEGMENTS = Format.THIRD, "ended segments change their nodesets (`log.segment_moves`)"
+    DETOURS = Format.THIRD, "probes of links, and calls through a third node (`fabric.relay`)"
     BOOKMARKS = Format.THIRD, "the last record of a producer (`protocol.partition.bookmark_table`)"
 
     def __init__(self, since: Format, _description: str) -> None:

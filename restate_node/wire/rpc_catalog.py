@@ -19,6 +19,7 @@ from restate_node.types import metadata
 from restate_node.types.execution import rules, schedules
 from restate_node.types.messages import (
     checkpoints,
+    fabric,
     forming,
     gossip,
     ingestion,
@@ -96,6 +97,8 @@ METHODS: tuple[Method, ...] = (
     _row(31, gossip.AskGossip, gossip.Gossip, Swimlane.GOSSIP),
     _row(32, node_rows.ReadNodeRows, node_rows.NodeRows, Swimlane.GENERAL),
     _row(33, processes.UpdateView, processes.ViewUpdated, Swimlane.GENERAL),
+    _row(34, fabric.Ping, fabric.Pong, Swimlane.PROBE),
+    _row(35, fabric.OpenRelay, fabric.RelayOpened, Swimlane.GENERAL),
     _row(40, log.Store, log.LogletHeader, Swimlane.APPEND),
     _row(41, log.Release, None, Swimlane.APPEND),
     _row(42, log.Seal, log.LogletHeader, Swimlane.GENERAL),

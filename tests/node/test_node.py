@@ -286,6 +286,7 @@ def test_a_disabled_scheduler_has_no_slots(is_disabled: bool, slots: int) -> Non
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1", worker=WorkerOptions(disable_scheduler=is_disabled))
         await world.ready("node-1")
-        assert services_of(world.nodes["node-1"]).slots.shares.limit == slots
+        node = world.nodes["node-1"]
+        assert services_of(node, node.parts.calls).slots.shares.limit == slots
 
     run(scenario)

@@ -58,8 +58,8 @@ async def status(
 
     JSON:
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
-       "disk_is_full", "clock_ahead_ms", "stuck_replicas", "metadata", "leader", "follower",
-       "nodeset_member", "sequencer", "roles"}]};
+       "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}], "stuck_replicas",
+       "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles"}]};
       with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command
     """
     try:
@@ -117,6 +117,9 @@ def _troubles(node: str, state: AliveNode) -> Iterator[str]:
     if ahead_ms := state.clock_ahead_ms:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         yield f"The clock of {node} is {abs(ahead_ms) / 1000:.1f} s {direction} most others"
+    for target, through in _broken_links(state).items():
+        detour = f"its calls go through {through}" if through else "no other node can relay"
+        yield f"{node} cannot reach {target}, which is alive: {detour}"
     for partition, status in sorted(state.partitions.items()):
         if status.HasField("transfer"):
             progress = transfer_text(status.transfer)
@@ -126,6 +129,14 @@ def _troubles(node: str, state: AliveNode) -> Iterator[str]:
         yield f"The replica of partition {partition} on {node} is stuck: {problem}"
     if others := list(problems)[PROBLEMS_MAX:]:
         yield f"On {node} the replicas of partitions {', '.join(map(str, others))} are stuck, too"
+
+
+def _broken_links(state: AliveNode) -> dict[str, str | None]:
+    """The third node for each node that does not answer this one directly."""
+    return {
+        f"N{link.target}": f"N{link.through}" if link.HasField("through") else None
+        for link in state.broken_links
+    }
 
 
 def _problems(state: AliveNode) -> dict[int, str]:
@@ -182,6 +193,9 @@ def _document(node: Node, state: NodeState, counts: Counts, metadata: str | None
         "uptime_s": state.alive.uptime_s if alive else None,
         "disk_is_full": state.alive.disk_is_full,
         "clock_ahead_ms": state.alive.clock_ahead_ms,
+        "broken_links": [
+            {"to": to, "through": through} for to, through in _broken_links(state.alive).items()
+        ],
         "stuck_replicas": {str(number): text for number, text in _problems(state.alive).items()},
         "metadata": metadata,
         "leader": counts.leader,

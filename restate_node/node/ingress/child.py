@@ -73,6 +73,7 @@ class IngressProcess:
             rng=ports.rng,
             memory=MemoryBudget(ports.memory_bytes // 2),
             no_room=self._view.no_room,
+            cut_off=lambda: self._view.cut_off,
             meters=self._meters,
             tracer=ports.tracer,
         )
@@ -90,6 +91,7 @@ class IngressProcess:
             yield from self._cache.install_in_steps(kind, blob)
         for node in sorted(self._view.alive.value.difference(view.alive, [view.me])):
             self._fabric.hang_up(node.id, "the node counts as dead")
+        self._fabric.reroute(view.detours)
         self._view.update(view)
         reply(ViewUpdated(self._cache.versions(), self._meters.export()))
 
@@ -121,6 +123,7 @@ class _NodeView:
         self.alive: Watch[frozenset[GenerationalNodeId]] = Watch(frozenset())
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
         self.monotonic = machine.monotonic
+        self.cut_off: str | None = None
         self._full_disks: Mapping[PlainNodeId, float] = {}
         self._no_room: str | None = None
         self._clock_origin_ms = 0.0
@@ -131,6 +134,7 @@ class _NodeView:
         self.leaders.set({leader.partition: leader for leader in view.leaders})
         self._full_disks = view.full_disks
         self._no_room = view.no_room
+        self.cut_off = view.cut_off
         self._clock_origin_ms = view.clock_origin_ms
         self._expires_s = self.monotonic() + VIEW_AGE_S_MAX
 

@@ -29,5 +29,7 @@ class IngressParts:
     memory: MemoryBudget
     no_room: Callable[[], str | None]
     """Returns why the node takes no new work, or None."""
+    cut_off: Callable[[], str | None]
+    """Returns why the node is cut off from its cluster, or None."""
     meters: Meters
     tracer: Tracer | None

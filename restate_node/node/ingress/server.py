@@ -62,6 +62,7 @@ def ingress_api(parts: IngressParts) -> Ingress:
         body_bytes_max,
         parts.memory,
         parts.no_room,
+        cut_off=parts.cut_off,
         meters=parts.meters,
         ingestion=IngestionService(ingestion),
         spans=None if parts.tracer is None else RequestSpans(parts.tracer, rng, cluster_format),

@@ -176,6 +176,8 @@ class IngressSupervisor:
             leaders=list(self._leaders.leaders.value.values()),
             full_disks=dict(self._leaders.full_disks()),
             no_room=self._main.no_room(),
+            cut_off=self._main.cut_off(),
+            detours=dict(self._fabric.detours),
             # If this process is interrupted between the two readings, no delay becomes shorter.
             clock_origin_ms=-clock.monotonic() * 1000 + clock.unix_ms(),
         )

@@ -3,10 +3,12 @@
 Every tick a node increments its own beat, and sends the newest known beats of all members to two
 random peers. A member whose beat has not risen for `failure_threshold` ticks is dead. While the
 connection to it stays open, the limit is three times as long. Other nodes pass the beats on. So two
-nodes that cannot reach each other still consider each other alive.
+nodes that cannot reach each other still consider each other alive, and `gossip.links` finds them a
+detour.
 
     tick ─────────────▶ Send (two peers that are up, now and then one that is dead)
                         Ask (peers not heard yet, and those silent for half the threshold)
+                        Probe (links without traffic), LinksChanged
     gossip received ──▶ merge beats (greater wins) ──▶ judge ──▶ StatesChanged
                         merge leaderships (higher epoch wins) ─▶ LeadersChanged
     ready, failing over, own leadership ──▶ Send to all, at once
@@ -28,12 +30,21 @@ Sans-io: the driver is `cluster.membership`, which passes monotonic time in seco
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from random import Random
 from typing import Final
 
-from restate_node.protocol.gossip.effects import Ask, Effect, LeadersChanged, Send, StatesChanged
+from restate_node.protocol.gossip.effects import (
+    Ask,
+    Effect,
+    LeadersChanged,
+    LinksChanged,
+    Probe,
+    Send,
+    StatesChanged,
+)
 from restate_node.protocol.gossip.leaders import LeaderTable
+from restate_node.protocol.gossip.links import LinkRules, Links
 from restate_node.protocol.gossip.peer import JudgingRules, PeerRecord
 from restate_node.protocol.gossip.time import PatientTime
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
@@ -73,6 +84,15 @@ class FailureDetector:
             dead_after_s=options.failure_threshold * self._tick_s,
             probation_s=options.suspect_interval_ms / 1000,
         )
+        self._lonely_s = max(options.loneliness_threshold, options.failure_threshold) * self._tick_s
+        link_rules = LinkRules(
+            probe_after_s=self._rules.dead_after_s / 2,
+            broken_after_beats=2 * options.failure_threshold,
+            silent_after_s=self._lonely_s,
+            probation_s=self._rules.probation_s,
+        )
+        self._links = Links(me.id, link_rules, rng)
+        self._known_links = LinksChanged()
         self._time = PatientTime(self._tick_s, now)
         self._peers: dict[PlainNodeId, PeerRecord] = {}
         self._leaders = LeaderTable()
@@ -90,9 +110,7 @@ class FailureDetector:
 
     def is_lonely(self, now: float) -> bool:
         """Whether there are peers, and all have long been silent. Never before one is dead."""
-        ticks = max(self._options.loneliness_threshold, self._options.failure_threshold)
-        limit = ticks * self._tick_s
-        return bool(self._peers) and self._time.at(now) - self._received_at > limit
+        return bool(self._peers) and self._time.at(now) - self._received_at > self._lonely_s
 
     def states(self) -> dict[PlainNodeId, NodeLiveness]:
         """The state of every member, this node included."""
@@ -183,6 +201,17 @@ class FailureDetector:
             effects.append(Ask(asked, gossip))
         return effects
 
+    def judge_links(self, answered: Container[PlainNodeId], now: float) -> list[Effect]:
+        """After each tick: judge the links by the peers that have answered directly since."""
+        probed = self._links.tick(self._time.at(now), self._peers, answered)
+        effects: list[Effect] = [Probe(probed)] if probed else []
+        theirs = [link for node in self._peers_up() for link in self._peers[node].broken_links]
+        links = LinksChanged((*self._links.broken, *theirs), self._links.out_of_reach)
+        if links != self._known_links:
+            self._known_links = links
+            effects.append(links)
+        return effects
+
     def enter(self, phase: Phase, now: float, unix_ms: int) -> list[Effect]:
         """Mark this node as ready or about to leave. An earlier phase is ignored."""
         if phase <= self._me.phase:
@@ -196,6 +225,13 @@ class FailureDetector:
         if not self._leaders.merge([leadership]):
             return []
         return [LeadersChanged(self._leaders.snapshot())]
+
+    def withdraw(self, partition: PartitionId) -> list[Effect]:
+        """Record that this node no longer leads the partition. Call `flush` soon."""
+        known = self._leaders.of(partition)
+        if known is None or known.node != self._me.node:
+            return []
+        return self.announce(Leadership(partition, known.epoch, known.node, has_ended=True))
 
     def flush(self, now: float, unix_ms: int) -> list[Effect]:
         """Send news to all living peers now, without waiting for the tick."""
@@ -245,7 +281,7 @@ class FailureDetector:
     def _beat(self, now: float) -> None:
         if not self.is_lonely(now):
             me = self._me
-            self._me = Beat(me.node, me.instance_ts, me.beat + 1, me.phase)
+            self._me = Beat(me.node, me.instance_ts, me.beat + 1, me.phase, self._links.broken)
 
     def _gossip(self, now: float, unix_ms: int, leaderships: tuple[Leadership, ...]) -> Gossip:
         beats = tuple(peer.as_beat() for peer in self._peers.values() if peer.beat)

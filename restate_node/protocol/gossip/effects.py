@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
-from restate_node.types.messages.gossip import Gossip, Leadership, NodeLiveness
+from restate_node.types.messages.gossip import BrokenLink, Gossip, Leadership, NodeLiveness
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +27,21 @@ class Ask:
 
 
 @dataclass(frozen=True, slots=True)
+class Probe:
+    """Test the direct links to these peers."""
+
+    peers: Sequence[PlainNodeId]
+
+
+@dataclass(frozen=True, slots=True)
+class LinksChanged:
+    """The broken links of all living members, and the peers that this node cannot call at all."""
+
+    broken: tuple[BrokenLink, ...] = ()
+    out_of_reach: frozenset[PlainNodeId] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
 class StatesChanged:
     """The state of every member, this node included. `alive` lists the living generations."""
 
@@ -41,4 +56,4 @@ class LeadersChanged:
     leaders: Mapping[PartitionId, Leadership]
 
 
-Effect: TypeAlias = Send | Ask | StatesChanged | LeadersChanged
+Effect: TypeAlias = Send | Ask | Probe | LinksChanged | StatesChanged | LeadersChanged

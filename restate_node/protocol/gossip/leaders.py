@@ -1,9 +1,9 @@
 """The leaders of partitions, as far as gossip has spread them.
 
 Leaders are elected in the metadata store and fence each other in the log; this table is only a hint
-to find them fast. It merges by the highest epoch. New entries are in the next few messages. Now and
-then a message also contains a part of the whole table, for nodes that missed those messages or
-joined later.
+to find them fast. It merges by the highest epoch, and the end of a leadership replaces its
+beginning. New entries are in the next few messages. Now and then a message also contains a part of
+the whole table, for nodes that missed those messages or joined later.
 
 Invariant: the epoch known for a partition never goes down. Driven by `gossip.FailureDetector`.
 """
@@ -37,6 +37,9 @@ class LeaderTable:
         """All leaderships that are known now."""
         return dict(self._by_partition)
 
+    def of(self, partition: PartitionId) -> Leadership | None:
+        return self._by_partition.get(partition)
+
     def merge(self, heard: Iterable[Leadership]) -> bool:
         """Adopt the newer entries. Returns whether there were any."""
         changed = False
@@ -44,7 +47,7 @@ class LeaderTable:
             known = self._by_partition.get(leadership.partition)
             if known is None and len(self._by_partition) >= PARTITIONS_KNOWN_MAX:
                 continue
-            if known is None or leadership.epoch > known.epoch:
+            if known is None or _order(leadership) > _order(known):
                 self._by_partition[leadership.partition] = leadership
                 self._news[leadership.partition] = NEWS_MESSAGES
                 changed = True
@@ -65,3 +68,7 @@ class LeaderTable:
         end = start + LEADERSHIPS_PER_MESSAGE_MAX
         self._stretch_start = end
         return tuple(islice(self._by_partition.values(), start, end))
+
+
+def _order(leadership: Leadership) -> tuple[int, bool]:
+    return leadership.epoch, leadership.has_ended

@@ -31,7 +31,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from restate_node.types.ids import GenerationalNodeId
-from restate_node.types.messages.gossip import Beat, NodeLiveness, Phase
+from restate_node.types.messages.gossip import Beat, BrokenLink, NodeLiveness, Phase
 
 BUSY_FACTOR: Final = 3
 """A node whose connection is open may be silent for so many times the usual limit."""
@@ -60,6 +60,7 @@ class PeerRecord:
         "_probation_until",
         "_relapsed",
         "beat",
+        "broken_links",
         "heard_at",
         "instance_ts",
         "is_connected",
@@ -80,6 +81,7 @@ class PeerRecord:
         self.node = node
         self.instance_ts = instance_ts
         self.beat = 0
+        self.broken_links: tuple[BrokenLink, ...] = ()
         self.phase = Phase.STARTING
         self.state = NodeLiveness.SUSPECT
         self.heard_at: float | None = None
@@ -119,7 +121,8 @@ class PeerRecord:
                 self._pause_s = at - self.heard_at
             self.heard_at = at
             self.seen_at = now
-        self.beat = max(self.beat, heard.beat)
+        if heard.beat > self.beat:
+            self.beat, self.broken_links = heard.beat, heard.broken_links
         self.phase = max(self.phase, heard.phase)
 
     def forgive(self, not_before: float) -> None:
@@ -167,4 +170,4 @@ class PeerRecord:
 
     def as_beat(self) -> Beat:
         """The beat of this peer, to pass on to other nodes."""
-        return Beat(self.node, self.instance_ts, self.beat, self.phase)
+        return Beat(self.node, self.instance_ts, self.beat, self.phase, self.broken_links)

@@ -121,9 +121,11 @@ class Ingress:
         meters: Meters | None = None,
         ingestion: IngestionService | None = None,
         spans: RequestSpans | None = None,
+        cut_off: Callable[[], str | None] = lambda: None,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
-        this node accepts no new work, or None.
+        this node accepts no new work, or None. `cut_off` returns why clients should use another
+        node. That fails only the health check: calls wait, because the contact may return.
         """
         self._schema = schema
         self._memory = memory
@@ -131,6 +133,7 @@ class Ingress:
         self._defaults = defaults
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
+        self._cut_off = cut_off
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
         self._spans = spans
@@ -215,6 +218,8 @@ class Ingress:
                 _allow(request, "GET")
                 if self._is_stopping:
                     raise Refused(503, "this node is stopping: ask another one")
+                if (cut_off := self._cut_off()) is not None:
+                    raise Refused(503, cut_off)
                 _check_room(self._no_room())
                 return json_answer(200, {"services": self._schema.value.service_names()})
             case _:

@@ -1,4 +1,4 @@
-"""The handshake between two nodes, and the errors of calls between nodes.
+"""The handshake between two nodes, the fabric's own calls, and the errors of calls.
 
 connecting node                      accepting node
     Hello (who I am, which cluster) ->
@@ -33,6 +33,8 @@ class Swimlane(IntEnum):
     INGRESS = 4
     TRANSFER = 5
     """Since format 3."""
+    PROBE = 6
+    """Since format 3. This lane never takes a detour, because it tests the direct link."""
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -70,6 +72,25 @@ class Proof(msgspec.Struct, frozen=True, tag=4, array_like=True):
 
     nonce: bytes
     code: bytes
+
+
+class Ping(msgspec.Struct, frozen=True, array_like=True):
+    """Tests a link that has no other traffic."""
+
+
+class Pong(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to a `Ping`."""
+
+
+class OpenRelay(msgspec.Struct, frozen=True, array_like=True):
+    """Asks the receiver to join this connection with a new one to a member's address."""
+
+    address: str
+    lane: Swimlane
+
+
+class RelayOpened(msgspec.Struct, frozen=True, array_like=True):
+    """All further frames are those of the member. The next one is the caller's Hello to it."""
 
 
 class Peer(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from enum import Enum, IntEnum
 
 import msgspec
 
-from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId
+from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, PlainNodeId
 
 
 class NodeLiveness(Enum):
@@ -39,6 +39,15 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
     """Base of all messages in this module. New fields are appended with a default."""
 
 
+class BrokenLink(_Message, frozen=True):
+    """`source` gets no answers of `target`, although both are alive."""
+
+    source: PlainNodeId
+    target: PlainNodeId
+    through: PlainNodeId | None
+    """The node that relays the calls. None if no node reaches both."""
+
+
 class Beat(_Message, frozen=True):
     """The latest known beat of a node. Its process started at `instance_ts`, in Unix ms."""
 
@@ -46,6 +55,8 @@ class Beat(_Message, frozen=True):
     instance_ts: int
     beat: int
     phase: Phase
+    broken_links: tuple[BrokenLink, ...] = ()
+    """Those that begin at the node. They travel with its beat, so they reach the other end, too."""
 
 
 class Leadership(_Message, frozen=True):
@@ -54,6 +65,8 @@ class Leadership(_Message, frozen=True):
     partition: PartitionId
     epoch: LeaderEpoch
     node: GenerationalNodeId
+    has_ended: bool = False
+    """The node no longer leads. Within one epoch, this replaces the announcement."""
 
 
 class Gossip(_Message, frozen=True):

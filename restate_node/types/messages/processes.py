@@ -28,6 +28,10 @@ class UpdateView(msgspec.Struct, frozen=True, array_like=True):
     full_disks: dict[PlainNodeId, float]
     no_room: str | None
     """Why the node takes no new work."""
+    cut_off: str | None
+    """Why clients should use another node."""
+    detours: dict[PlainNodeId, PlainNodeId]
+    """The third node for each peer whose link is broken."""
     clock_origin_ms: float
     """The time of the cluster at which the monotonic clock of the machine was 0."""
 

@@ -351,6 +351,20 @@ def test_processors_in_trouble() -> None:
     assert [row[table.columns.index("EPOCH")] for row in table.rows] == ["-", "e4"]
 
 
+def test_status_names_broken_links() -> None:
+    """Goal: each direction, with its detour or without one. How: compare lines and JSON."""
+    state = page_state()
+    state.nodes[1].alive.broken_links.add(target=2, through=4)
+    state.nodes[2].alive.broken_links.add(target=3)
+    report = status.status_report(three_nodes(), TWO_LOGS, state, {})
+    assert text_of(report)[-2:] == [
+        "N1 cannot reach N2, which is alive: its calls go through N4",
+        "N2 cannot reach N3, which is alive: no other node can relay",
+    ]
+    links = [node["broken_links"] for node in json.loads(render_json(report.document))["nodes"]]
+    assert links == [[{"to": "N2", "through": "N4"}], [{"to": "N3", "through": None}], []]
+
+
 def test_status_counts_what_each_node_does() -> None:
     """Goal: leaders, followers, nodesets, sequencers per node. How: compare every line."""
     state = page_state()

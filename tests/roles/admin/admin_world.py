@@ -25,7 +25,7 @@ from restate_node.types.ids import (
     Version,
 )
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.messages.gossip import Leadership
+from restate_node.types.messages.gossip import BrokenLink, Leadership
 from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import (
@@ -83,6 +83,9 @@ class HandLiveness:
 
     def full_disks(self) -> Mapping[PlainNodeId, float]:
         return self.full
+
+    def broken_links(self) -> tuple[BrokenLink, ...]:
+        return ()
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
         return self.clocks

@@ -160,6 +160,7 @@ class Bench:
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     format: int = int(HIGHEST_FORMAT)
     """Of the cluster."""
+    cut_off: str | None = None
     no_room: str | None = None
     """Why the node takes no new work."""
 
@@ -186,6 +187,7 @@ class Bench:
             lambda: BODY_BYTES_MAX,
             self.memory,
             lambda: self.no_room,
+            cut_off=lambda: self.cut_off,
         )
         self.lead(2)
 

@@ -82,6 +82,17 @@ def test_a_node_with_a_full_disk_takes_no_new_calls() -> None:
     ingress_world(scenario)
 
 
+def test_a_node_that_is_cut_off_fails_only_its_health_check() -> None:
+    """Goal: load balancers leave it, and calls are still tried. How: ask for both."""
+
+    async def scenario(bench: Bench) -> None:
+        bench.cut_off = "this node cannot reach N2"
+        assert refused(await bench.request("GET", "/restate/health"), 503) == bench.cut_off
+        assert (await bench.request("POST", "/Greeter/greet", b"1")).status == 200
+
+    ingress_world(scenario)
+
+
 def test_a_leader_with_a_full_disk_gets_no_new_calls() -> None:
     """Goal: calls through other nodes are refused at once, too, unless another node may lead soon.
     How: the disk of the leader is full, for a moment and for long; then another one leads.

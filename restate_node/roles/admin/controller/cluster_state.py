@@ -34,6 +34,7 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.gossip import BrokenLink
 from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.messages.processors import GetNodeState, NodeState, ProcessorStatus
 from restate_node.types.metadata import MetadataVersions
@@ -58,6 +59,8 @@ class AliveNode:
     disk_is_full: bool = False
     clock_ahead_ms: int = 0
     """How far its clock is ahead of most others; 0 unless it is wrong."""
+    broken_links: tuple[BrokenLink, ...] = ()
+    """Those that begin at this node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +178,7 @@ class ClusterStateCollector:
             return
         processors = {status.partition: status for status in answer.processors}
         now_ms = self._clock.unix_ms()
+        links = self._liveness.broken_links()
         entry = AliveNode(
             answer.node,
             now_ms,
@@ -182,6 +186,7 @@ class ClusterStateCollector:
             processors,
             disk_is_full=answer.disk_is_full,
             clock_ahead_ms=self._liveness.wrong_clocks().get(member.id, 0),
+            broken_links=tuple(link for link in links if link.source == member.id),
         )
         self._publish(member.id, entry)
 

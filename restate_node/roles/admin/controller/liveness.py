@@ -11,7 +11,7 @@ from typing import Protocol
 
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
-from restate_node.types.messages.gossip import Leadership, NodeLiveness
+from restate_node.types.messages.gossip import BrokenLink, Leadership, NodeLiveness
 
 
 class Liveness(Protocol):
@@ -29,6 +29,8 @@ class Liveness(Protocol):
     def state_of(self, node: PlainNodeId) -> NodeLiveness: ...
 
     def last_seen_ms(self, node: PlainNodeId) -> int | None: ...
+
+    def broken_links(self) -> tuple[BrokenLink, ...]: ...
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]: ...
 

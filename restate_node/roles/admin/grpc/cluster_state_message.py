@@ -73,6 +73,10 @@ def _alive(node: AliveNode, tails: Tails) -> cluster_pb2.AliveNode:
         uptime_s=node.uptime_s,
         disk_is_full=node.disk_is_full,
         clock_ahead_ms=node.clock_ahead_ms,
+        broken_links=[
+            cluster_pb2.BrokenLink(target=link.target, through=link.through)
+            for link in node.broken_links
+        ],
     )
 
 

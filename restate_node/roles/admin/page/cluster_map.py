@@ -54,6 +54,7 @@ def _node(node: Node, entry: NodeEntry | None) -> dict[str, Any]:
         "uptime_s": entry.uptime_s,
         "disk_is_full": entry.disk_is_full,
         "clock_ahead_ms": entry.clock_ahead_ms,
+        "broken_links": [{"to": to.target, "through": to.through} for to in entry.broken_links],
     }
 
 

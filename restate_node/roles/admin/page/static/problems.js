@@ -36,6 +36,15 @@ function ofNode(node, { now_ms }) {
       title: `The clock of ${node.name} is off by ${duration(Math.abs(node.clock_ahead_ms))}`,
       advice: "Check the time synchronization of its machine.",
     },
+    ...(node.broken_links ?? []).map(({ to, through }) => ({
+      tone: through === null ? "bad" : "warn",
+      title: `${node.name} cannot reach N${to}`,
+      advice:
+        through === null
+          ? "No other node can pass on its calls. Check the network between them."
+          : `Its calls go through N${through}. Check the network between them.`,
+      command: "restatectl status",
+    })),
     node.storage_state === "data-loss" && {
       tone: "bad",
       title: `The log server of ${node.name} has lost its data`,

@@ -1,0 +1,124 @@
+"""Finds the links from this node to its peers that are broken, and chooses a detour for each.
+
+    N2 ──╳──▶ N3        N2 gets no answers of N3, but N1 passes on the rising beat of N3.
+      ╲      ▲          So N3 lives, and the link is broken.
+       ▶ N1 ╱           N1 answers and reports no broken link to N3, so N2 calls N3 through N1.
+
+A link has a direction: it works if the peer answers on connections that this node has opened
+directly. Every answer counts, so only a link without other traffic is probed.
+
+A link is broken after a number of ticks in which the peer's beat rose and no answer came. Each such
+tick is a turn of the event loop on both nodes. So the limit grows with the slower one, and neither
+a busy peer nor a dead one has a broken link. The link counts as broken until it has worked for the
+time of probation, because each change of the route ends the connections and their pending calls.
+
+Times are *patient* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from dataclasses import dataclass
+from math import inf
+from random import Random
+
+from restate_node.protocol.gossip.peer import PeerRecord
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
+
+Peers = Mapping[PlainNodeId, PeerRecord]
+
+
+@dataclass(frozen=True, slots=True)
+class LinkRules:
+    """The limits for a link without answers."""
+
+    probe_after_s: float
+    broken_after_beats: int
+    silent_after_s: float
+    """After this time a peer is out of reach, unless there is a detour to it."""
+    probation_s: float
+
+
+@dataclass(slots=True)
+class _Link:
+    answered_at: float
+    probed_at: float = -inf
+    beat: int = 0
+    unanswered_beats: int = 0
+    broken_until: float = -inf
+    through: PlainNodeId | None = None
+
+
+class Links:
+    """The links from one node to all other members."""
+
+    def __init__(self, me: PlainNodeId, rules: LinkRules, rng: Random) -> None:
+        self._me = me
+        self._rules = rules
+        self._rng = rng
+        self._links: dict[PlainNodeId, _Link] = {}
+        self.broken: tuple[BrokenLink, ...] = ()
+        self.out_of_reach: frozenset[PlainNodeId] = frozenset()
+        """The peers that this node can call neither directly nor through a third node."""
+
+    def tick(self, at: float, peers: Peers, answered: Container[PlainNodeId]) -> list[PlainNodeId]:
+        """Judge all links by the answers since the last tick. Returns the peers to probe."""
+        links = self._links = {node: self._links.get(node) or _Link(at) for node in peers}
+        for node, link in links.items():
+            self._judge(link, peers[node], at, has_answered=node in answered)
+        for node, link in links.items():
+            link.through = self._third_node(node, at, peers) if at < link.broken_until else None
+        self.broken = tuple(
+            BrokenLink(self._me, node, link.through)
+            for node, link in links.items()
+            if at < link.broken_until
+        )
+        self.out_of_reach = frozenset(
+            node
+            for node, link in links.items()
+            if link.through is None and self._is_silent(link, at)
+        )
+        return self._take_probes(at, peers)
+
+    def _judge(self, link: _Link, peer: PeerRecord, at: float, *, has_answered: bool) -> None:
+        if has_answered:
+            link.answered_at, link.unanswered_beats = at, 0
+        elif peer.state is NodeLiveness.DEAD:
+            link.broken_until, link.unanswered_beats = -inf, 0
+        elif peer.state is NodeLiveness.ALIVE and peer.beat != link.beat:
+            link.unanswered_beats += 1
+        link.beat = peer.beat
+        if link.unanswered_beats >= self._rules.broken_after_beats:
+            link.broken_until = at + max(self._rules.probation_s, self._rules.probe_after_s)
+
+    def _third_node(self, target: PlainNodeId, at: float, peers: Peers) -> PlainNodeId | None:
+        """A peer that this node reaches and that reaches the target. The present one stays, unless
+        it is about to stop.
+        """
+        able = [
+            node
+            for node, link in self._links.items()
+            if at >= link.broken_until
+            and not self._is_silent(link, at)
+            and peers[node].state is not NodeLiveness.DEAD
+            and all(broken.target != target for broken in peers[node].broken_links)
+        ]
+        best = [node for node in able if peers[node].state is NodeLiveness.ALIVE] or able
+        if (present := self._links[target].through) in best:
+            return present
+        return self._rng.choice(best) if best else None
+
+    def _is_silent(self, link: _Link, at: float) -> bool:
+        return at - link.answered_at > self._rules.silent_after_s
+
+    def _take_probes(self, at: float, peers: Peers) -> list[PlainNodeId]:
+        due = [
+            node
+            for node, link in self._links.items()
+            if peers[node].state is not NodeLiveness.DEAD
+            and at - max(link.answered_at, link.probed_at) >= self._rules.probe_after_s
+        ]
+        for node in due:
+            self._links[node].probed_at = at
+        return due

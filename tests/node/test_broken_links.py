@@ -1,0 +1,278 @@
+"""Simulated nodes with an ingress process each, while links are cut and partitions are stuck."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from random import Random
+
+import pytest
+
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.ctl.commands.status import status_report
+from restate_node.protocol.sticky_keys import Distance, available_key
+from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
+from restate_node.roles.worker.replica import replay
+from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.sim.formation_run import form_cluster
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Timeline
+from restate_node.sim.scenario import Scenario
+from restate_node.sim.world import IngressLife, World, WorldOptions
+from restate_node.types.data_format import Feature
+from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.partition_keys import partition_key_of_key
+
+KEYS = [f"k{number}" for number in range(12)]
+
+
+class Cluster:
+    def __init__(self, loop: SimLoop, hosts: int, replication: int) -> None:
+        names = tuple(f"n{number}" for number in range(1, hosts + 1))
+        options = WorldOptions(names, replication, partitions=3, scenario=Scenario(processes=2))
+        self.children: dict[str, IngressLife] = {}
+        self.lines: list[str] = []
+        self.loop, recorder = loop, Recorder(loop, Timeline(loop.trace))
+        self.world = World(loop, options, recorder, pytest.fail, lambda _: None, self._started)
+        self.network = self.world.network
+
+    def _started(self, child: IngressLife) -> None:
+        self.children[child.host] = child
+
+    async def until(self, condition: Callable[[], object], seconds: float = 30) -> None:
+        async with asyncio.timeout(seconds):
+            while not condition():  # noqa: ASYNC110 - virtual time
+                await asyncio.sleep(0.05)
+
+    def node(self, host: str):
+        return self.children[host].node
+
+    def id_of(self, host: str) -> str:
+        return f"N{self.node(host).cache.me.id}"
+
+    async def write(self, host: str, seconds: float = 1, keys=KEYS, value=b"") -> None:
+        """To every partition, from both processes of the node."""
+
+        async def patch(calls: PartitionCalls, key: str) -> None:
+            def request(partition):
+                return PatchState(partition, "S", key, {"v": value})
+
+            await calls.call(partition_key_of_key(key), request, Proposed)
+
+        child = self.children[host]
+        main = self.world.machines[host].incarnation
+        processes = (child.incarnation, child.ingress.calls), (main, child.node.parts.calls)
+        writes = [self.loop.spawn(at, patch(calls, key)) for at, calls in processes for key in keys]
+        await asyncio.wait_for(asyncio.gather(*writes), seconds)
+
+    def health(self, host: str) -> set[bool]:
+        """The results of both processes."""
+        child = self.children[host]
+        return {parts.cut_off() is None for parts in (child.ingress, child.node.ingress_parts())}
+
+    def logged(self, host: str, text: str) -> bool:
+        return any(line.startswith(f"{host}#") and text in line for line in self.lines)
+
+    async def status(self, host: str) -> str:
+        node = self.node(host)
+        state = await node.parts.admin.sources.collector.settled()
+        message = cluster_state_message(state, node.clock.monotonic())
+        return str(status_report(node.cache.nodes.value, node.cache.logs.value, message, {}).blocks)
+
+    def metadata_leader(self) -> str:
+        hint = self.node("n1").metadata_server.leader_hint()
+        return next(host for host in self.children if f"//{host}:" in hint.address)
+
+
+def run(story: Callable[[Cluster], Awaitable[None]], hosts: int = 3, replication: int = 2) -> None:
+    logs = NodeLogs()
+
+    async def main(loop: SimLoop) -> None:
+        cluster = Cluster(loop, hosts, replication)
+        logs.listener = lambda who, level, text: cluster.lines.append(f"{who} {level} {text}")
+        await form_cluster(cluster.world, cluster.world.options.forms, Random(1))
+        await cluster.until(lambda: cluster.world.all_ready)
+        await cluster.write("n1", 30)
+        await asyncio.sleep(3)
+        await story(cluster)
+
+    with logs.captured():
+        simulate(1, main)
+
+
+@pytest.mark.parametrize("ends", [("n1", "n2"), ("n2", "n3")])
+def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
+    """Goal: all calls succeed, and operators learn of the link. Method: cut it, and mend it."""
+
+    async def story(cluster: Cluster) -> None:
+        one, other = map(cluster.id_of, ends)
+        (third,) = map(cluster.id_of, set(cluster.children) - set(ends))
+        assert not any("link" in line for line in cluster.lines)
+        cluster.network.cut(*ends)
+        await asyncio.sleep(4)
+        for host in cluster.children:
+            await cluster.write(host)
+            assert cluster.health(host) == {True}
+            assert cluster.logged(host, "warning link between nodes is broken") is (host in ends)
+            status = await cluster.status(host)
+            for source, target in [(one, other), (other, one)]:
+                line = f"{source} cannot reach {target}, which is alive: its calls go through"
+                assert f"{line} {third}" in status
+        cluster.network.heal()
+        await cluster.until(lambda: all(cluster.logged(host, "works again") for host in ends))
+        await asyncio.sleep(5)
+        assert "cannot reach" not in await cluster.status("n1")
+        assert not any(cluster.node(host).fabric.detours for host in ends)
+        await cluster.write(ends[0])
+
+    run(story)
+
+
+def test_a_link_that_works_in_one_direction(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: only that direction takes a detour, and both ends warn. Method: n2 cannot connect."""
+
+    async def story(cluster: Cluster) -> None:
+        network, sound = cluster.network, cluster.network.knock
+
+        def knock(source: str, address: str, lane):
+            is_blocked = source == "n2" and "n3" in address
+            return sound(source, "nowhere" if is_blocked else address, lane)
+
+        monkeypatch.setattr(network, "knock", knock)
+        network.reset("n2", "n3")
+        await asyncio.sleep(5)
+        await cluster.write("n2")
+        status = await cluster.status("n1")
+        assert f"{cluster.id_of('n2')} cannot reach {cluster.id_of('n3')}" in status
+        assert status.count("cannot reach") == 1
+        assert all(cluster.logged(host, "link between nodes is broken") for host in ("n2", "n3"))
+
+    run(story)
+
+
+def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
+    """Goal: it joins through the third node. Method: restart one end of a cut link."""
+
+    async def story(cluster: Cluster) -> None:
+        leader = cluster.metadata_leader()
+        host = next(host for host in cluster.children if host != leader)
+        cluster.network.cut(leader, host)
+        cluster.world.crash(host, Death.KILLED)
+        cluster.world.start(host)
+        await cluster.until(lambda: cluster.world.all_ready)
+        await cluster.write(host, 10)
+        assert cluster.metadata_leader() == leader
+
+    run(story)
+
+
+def test_nodes_of_an_older_release_get_no_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: nothing changes before the upgrade is complete. Method: a cluster without the
+    feature.
+    """
+    monkeypatch.setattr(Feature.DETOURS, "since", 99)
+    monkeypatch.delattr("restate_node.fabric.fabric.Fabric.probe")
+
+    async def story(cluster: Cluster) -> None:
+        cluster.network.cut("n2", "n3")
+        await asyncio.sleep(6)
+        assert not any("link" in line for line in cluster.lines)
+
+    run(story)
+
+
+# ---------------------------------------------------------------- health
+
+
+@pytest.mark.parametrize(("sends", "receives"), [(False, False), (True, False), (False, True)])
+def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> None:
+    """Goal: within 5 s, and until it serves again. Method: cut one direction, or both."""
+
+    async def story(cluster: Cluster) -> None:
+        for other in ("n2", "n3"):
+            if not sends:
+                cluster.network.cut("n1", other, both_ways=False)
+            if not receives:
+                cluster.network.cut(other, "n1", both_ways=False)
+        await cluster.until(lambda: cluster.health("n1") == {False}, 4)
+        await asyncio.sleep(6)
+        assert [cluster.health(host) for host in ("n1", "n2", "n3")] == [{False}, {True}, {True}]
+        assert cluster.logged("n1", "warning node is cut off")
+        cluster.network.heal()
+        await cluster.until(lambda: cluster.health("n1") == {True})
+        await cluster.write("n1", 5)
+
+    run(story)
+
+
+@pytest.mark.parametrize(("replication", "is_healthy"), [(1, True), (2, False)])
+def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: bool) -> None:
+    """Goal: dead peers alone are no reason to leave a node. Method: kill all others."""
+
+    async def story(cluster: Cluster) -> None:
+        leader = cluster.node("n1").parts.membership.leaders.value[0].node
+        (last,) = (host for host in cluster.children if cluster.node(host).cache.me == leader)
+        for host in set(cluster.children) - {last}:
+            cluster.world.crash(host, Death.KILLED)
+        await asyncio.sleep(6)
+        assert cluster.health(last) == {is_healthy}
+        if is_healthy:
+            table = cluster.node(last).cache.partition_table.value
+            led = [key for key in KEYS if table.partition_of(partition_key_of_key(key)).id == 0]
+            await cluster.write(last, keys=led)
+
+    run(story, replication=replication)
+
+
+def test_restarts_and_overload_raise_no_alarm() -> None:
+    """Goal: health and links stay quiet. Method: restart each node, then slow all of them down."""
+
+    async def story(cluster: Cluster) -> None:
+        for host in cluster.world.hosts:
+            cluster.world.crash(host, Death.KILLED)
+            await asyncio.sleep(4)
+            cluster.world.start(host)
+            await cluster.until(lambda: cluster.world.all_ready)
+        for host in cluster.world.hosts:
+            cluster.world.slow_down(host, 0.02)
+        await cluster.write("n1", 120)
+        await asyncio.sleep(20)
+        assert not [line for line in cluster.lines if "cut off" in line or "link" in line]
+
+    run(story)
+
+
+# ---------------------------------------------------------------- a stuck partition
+
+
+@pytest.mark.parametrize("hosts", [1, 3])
+def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: all processes learn that it has no leader. Method: a record raises, and later not."""
+    sound, is_mended = replay.apply, False
+
+    def apply(*arguments):
+        if not is_mended and "poison" in repr(arguments[3]):
+            raise KeyError("a defect")
+        return sound(*arguments)
+
+    monkeypatch.setattr(replay, "apply", apply)
+
+    async def story(cluster: Cluster) -> None:
+        nonlocal is_mended
+        stuck = partition_key_of_key("k0")
+        children = cluster.children.values()
+        views = [c.ingress.calls for c in children] + [c.node.parts.calls for c in children]
+        poisoning = asyncio.ensure_future(cluster.write("n1", 60, ["k0"], b"poison"))
+        await asyncio.sleep(5)
+        table, rng = cluster.node("n1").cache.partition_table.value, Random(1)
+        for calls in views:
+            assert calls.distance(stuck) is Distance.UNAVAILABLE
+            used = {table.partition_of(available_key("S", calls.distance, rng)) for _ in range(30)}
+            assert used == set(table.partitions.values()) - {table.partition_of(stuck)}
+        is_mended = True
+        await cluster.until(lambda: all(v.distance(stuck) < Distance.UNAVAILABLE for v in views))
+        await poisoning
+
+    run(story, hosts, replication=min(hosts, 2))

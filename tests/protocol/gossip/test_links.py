@@ -1,0 +1,97 @@
+"""The links of node 1, tick by tick."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from random import Random
+
+import pytest
+
+from restate_node.protocol.gossip.links import LinkRules, Links
+from restate_node.protocol.gossip.peer import PeerRecord
+from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
+from tests.protocol.gossip.gossip_cluster import life
+
+RULES = LinkRules(probe_after_s=5, broken_after_beats=20, silent_after_s=30, probation_s=50)
+
+
+class View:
+    """Each tick takes a second."""
+
+    def __init__(self, *peers: int) -> None:
+        self.peers = {node: PeerRecord(life(node), 0.0) for node in peers}
+        for peer in self.peers.values():
+            peer.state = NodeLiveness.ALIVE
+        self.links = Links(1, RULES, Random(1))
+        self.at = 0
+
+    def run(self, ticks: int, answering: Collection[int], beat_every: int = 1) -> list[int]:
+        """Returns the probed peers."""
+        probed = []
+        for _ in range(ticks):
+            self.at += 1
+            for peer in self.peers.values():
+                peer.beat += self.at % beat_every == 0
+            probed += self.links.tick(self.at, self.peers, answering)
+        return probed
+
+
+def test_only_links_without_answers_are_probed() -> None:
+    """Goal: a link in use costs nothing. Method: node 2 answers, node 3 is idle, node 4 dead."""
+    view = View(2, 3, 4)
+    view.peers[4].state = NodeLiveness.DEAD
+    assert view.run(11, {2}) == [3, 3]
+    assert view.links.broken == ()
+
+
+def test_a_link_breaks_and_returns_after_its_probation() -> None:
+    """Goal: a link that flaps keeps its detour. Method: answers that come and go."""
+    view, detour = View(2, 3), (BrokenLink(1, 3, through=2),)
+    view.run(19, {2})
+    assert view.links.broken == ()
+    for ticks, answering in [(1, {2}), (40, {2, 3}), (40, {2}), (49, {2, 3})]:
+        view.run(ticks, answering)
+        assert (view.links.broken, view.links.out_of_reach) == (detour, set())
+    view.run(1, {2, 3})
+    assert view.links.broken == ()
+
+
+def test_a_slow_peer_has_more_time() -> None:
+    """Goal: overload causes no detour. Method: a peer that beats and answers ten times slower."""
+    view = View(2, 3)
+    view.run(190, {2}, beat_every=10)
+    assert view.links.broken == ()
+
+
+def test_a_dead_peer_has_no_broken_link() -> None:
+    """Goal: the status shows one fault. Method: the target of a detour dies."""
+    view = View(2, 3)
+    view.run(40, {2})
+    view.peers[3].state = NodeLiveness.DEAD
+    view.run(1, {2})
+    assert (view.links.broken, view.links.out_of_reach) == ((), {3})
+
+
+@pytest.mark.parametrize("trouble", ["dead", "stops", "silent", "cut from the target"])
+def test_the_third_node_stays_until_it_is_of_no_use(trouble: str) -> None:
+    """Goal: the route changes only for a reason. Method: each reason, with a fourth node."""
+    view = View(2, 3, 4)
+    view.run(20, {2, 4})
+    third = view.links.broken[0].through
+    view.run(20, {2, 4})
+    assert view.links.broken == (BrokenLink(1, 3, third),)
+    states = {"dead": NodeLiveness.DEAD, "stops": NodeLiveness.FAILING_OVER}
+    view.peers[third].state = states.get(trouble, NodeLiveness.ALIVE)
+    if trouble == "cut from the target":
+        view.peers[third].broken_links = (BrokenLink(third, 3, None),)
+    (other,) = {2, 4} - {third}
+    view.run(20, {other} if trouble == "silent" else {2, 4})
+    assert BrokenLink(1, 3, other) in view.links.broken
+
+
+def test_a_node_that_only_receives_reaches_no_peer() -> None:
+    """Goal: gossip that arrives proves no link. Method: beats rise, and no peer answers."""
+    view = View(2, 3)
+    view.run(32, set())
+    assert view.links.broken == (BrokenLink(1, 2, None), BrokenLink(1, 3, None))
+    assert view.links.out_of_reach == {2, 3}
