@@ -26,6 +26,7 @@ from restate_node.sim.checkers.invocations_end import SECONDS_MAX as END_SECONDS
 from restate_node.sim.faults.ambush import Ambush
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.injection import carry_out
+from restate_node.sim.faults.links import plan_cut_alone
 from restate_node.sim.faults.nemesis import Fault, plan_all
 from restate_node.sim.faults.service_trouble import ServicePark
 from restate_node.sim.faults.strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
@@ -63,7 +64,7 @@ from restate_node.sim.scenario import (
     choose,
 )
 from restate_node.sim.settling import Settling
-from restate_node.sim.workloads import ingestion, invocations, schedules
+from restate_node.sim.workloads import beside_cut, ingestion, invocations, schedules
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
@@ -134,6 +135,7 @@ class SimulatedRun:
         self._schedules: schedules.ScheduleLoad | None = None
         self._topic = ingestion.Topic("topic")
         self._clients: list[asyncio.Task[None]] = []
+        self._ingresses: list[IngressLife] = []
         setting = options.world or _setting(loop.streams)
         self.scenario = setting.scenario
         self.faults = plan_all(loop.streams, setting.hosts, options.budget, setting.scenario)
@@ -168,6 +170,7 @@ class SimulatedRun:
 
     def _call(self, life: IngressLife) -> None:
         """Start the clients of an ingress that became ready. They die with its process."""
+        self._ingresses.append(life)
         if self.stage.load is not None:
             self._spawn(life, invocations.run(life, self.stage), "caller")
             if self.scenario.has_ingestion:
@@ -221,6 +224,7 @@ class SimulatedRun:
         self._dump_states()
         await self._be_quiet()
         await self._be_strained()
+        await self._cut_a_link()
         looking.cancel()
         self._judge()
 
@@ -341,6 +345,15 @@ class SimulatedRun:
             await asyncio.sleep(SURVEY_SECONDS)
             await survey(self.eyes)
         self.recorder.add(QuietEnded(self.recorder.now()))
+
+    async def _cut_a_link(self) -> None:
+        """In some runs: one link is cut, nothing else is wrong, and clients call at both ends."""
+        hosts = [] if self._is_beyond else [life.host for life in self.world.lives]
+        for cut in plan_cut_alone(self.loop.streams.stream("cut"), hosts, beside_cut.CUT_SECONDS):
+            for life in self._ingresses:
+                if life.incarnation.alive and life.host in cut.hosts:
+                    self._spawn(life, beside_cut.run(life), "caller beside a cut")
+            await carry_out([cut], self.world, self.recorder)
 
     async def _be_strained(self) -> None:
         """After the quiet: all nodes live and are connected, but they are slow, and a clock is

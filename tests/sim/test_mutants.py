@@ -174,6 +174,8 @@ TELLING = {
     "pause-is-only-said": ("P13", 7),
     "start-before-durable": ("P14", 4),
     "successor-repeats-ids": ("P10", 20),
+    "no-detour": ("V5", 2),
+    "detour-of-main-process-only": ("V5", 2),
     "one-slot-too-many": ("F1", 22),
     "tokens-pile-up": ("F2", 22),
     "last-come-first-served": ("F3", 4),

@@ -9,6 +9,7 @@ from restate_node.sim.checkers import (
     acknowledged_readable,
     applied_once,
     applied_reaches_tail,
+    calls_find_detour,
     chains_contiguous,
     damage_never_read,
     disks_bounded,
@@ -109,6 +110,7 @@ CHECKERS: Final[tuple[Checker, ...]] = (
     invocations_end.CHECKER,
     *CONTROL_CHECKERS,
     leaders_stay.CHECKER,
+    calls_find_detour.CHECKER,
     disks_bounded.CHECKER,
 )
 """All invariants of a cluster that has lost no more than it tolerates."""

@@ -17,6 +17,7 @@ from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
+from restate_node.sim.faults.links import CutLink, cut_link
 from restate_node.sim.faults.nemesis import (
     BadLink,
     Blackout,
@@ -86,6 +87,8 @@ async def _strike(fault: Fault, world: World) -> None:
             world.resume(fault.host)
         case Isolation():
             await _isolate(fault, world)
+        case CutLink():
+            await cut_link(fault, world.network)
         case BadLink():
             await _degrade(fault, world.network)
         case Resets():

@@ -18,7 +18,8 @@ And a changed product meets the same faults.
     full disk  writes do not fit; the host is restarted when they do
 
 `storage` plans faults of stored copies and of the object store, `strain` wrong
-clocks and slow processors, `processes` the death of an ingress process.
+clocks and slow processors, `processes` the death of an ingress process, `links` a
+long cut of one link.
 
 Invariants: equal arguments give equal schedules; the budget holds at every instant.
 """
@@ -34,6 +35,7 @@ from typing import Final, TypeAlias
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.streams import Streams
 from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.links import CutLink, plan_cut
 from restate_node.sim.faults.processes import ProcessKill, plan_kills
 from restate_node.sim.faults.storage import FullDisk, StorageFault, StoreLoss, plan_storage
 from restate_node.sim.faults.strain import Strain, plan_strain
@@ -185,6 +187,7 @@ Fault: TypeAlias = (
     | StorageFault
     | Strain
     | ProcessKill
+    | CutLink
 )
 
 IMPAIRING: Final = (Crash, Pause, Isolation, Stall, DiskError, FullDisk)
@@ -231,6 +234,7 @@ def plan_all(
     storage = plan_storage(objects, losses, hosts, budget, scenario)
     faults += storage
     faults += plan_strain(streams.stream("nemesis/strain"), hosts, budget)
+    faults += plan_cut(streams.stream("nemesis/cut link"), hosts, budget)
     faults += plan_kills(streams.stream("nemesis/processes"), hosts, budget, scenario.processes)
     for loss in storage:
         if type(loss) is StoreLoss and losses.random() < COMPANION_PROBABILITY:

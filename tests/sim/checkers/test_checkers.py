@@ -38,6 +38,7 @@ from tests.sim.checkers import (
     flow_histories,
     ingestion_histories,
     invocation_histories,
+    link_histories,
     schedule_histories,
 )
 
@@ -238,6 +239,8 @@ BAD: dict[str, list[list[Event]]] = {
 
 GOOD |= cluster_histories.GOOD | invocation_histories.GOOD | schedule_histories.GOOD
 BAD |= cluster_histories.BAD | invocation_histories.BAD | schedule_histories.BAD
+GOOD |= link_histories.GOOD
+BAD |= link_histories.BAD
 GOOD |= flow_histories.GOOD | ingestion_histories.GOOD
 BAD |= flow_histories.BAD | ingestion_histories.BAD
 

@@ -1,0 +1,20 @@
+"""Events of a history about a cut link that is the only fault. See `history`."""
+
+from __future__ import annotations
+
+from restate_node.sim.history.events import Event
+
+
+class CalledBesideCut(Event, frozen=True):
+    """A client at one end of the link calls a partition. The nodes have had time to notice."""
+
+    process: str
+    call: int
+    partition: int
+
+
+class AnsweredBesideCut(Event, frozen=True):
+    """The write of that call is committed."""
+
+    process: str
+    call: int
