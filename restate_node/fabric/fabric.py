@@ -136,7 +136,7 @@ class Fabric:
         self.submit(node, Ping(), lambda _: None, timeout_s=PROBE_TIMEOUT_S)
 
     def take_answered(self) -> Container[PlainNodeId]:
-        """The nodes that have answered on their direct links since the last call, however late."""
+        """The nodes that have answered on their direct links since the last call."""
         return self._pool.take_answered()
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:

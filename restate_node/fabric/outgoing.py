@@ -97,10 +97,10 @@ class OutgoingConnection:
         self._sweep: asyncio.TimerHandle | None = None
         self._closed_because: str | None = None
         self._successor: FrameReceiver | None = None
+        self._has_answered = True  # The handshake is the first answer.
+        self._counted_from_id = 0
         self.peer: Peer | None = None
         self.is_open = False
-        self.has_answered = False
-        """Set when frames arrive. The owner clears it."""
 
     async def open(self, connect: Connect, address: str, lane: Swimlane, timeout_s: float) -> None:
         """Connect and shake hands; raises RpcFailure. Cancellation closes the connection."""
@@ -161,6 +161,15 @@ class OutgoingConnection:
         if self._connection is not None and self._refusal(len(frame)) is None:
             self._connection.send(frame)
 
+    def take_answered(self, *, counts_late: bool) -> bool:
+        """Whether the peer has answered since the last call. Unless `counts_late`, the next call
+        ignores answers to the requests that have been sent so far.
+        """
+        has_answered, self._has_answered = self._has_answered, False
+        if not counts_late:
+            self._counted_from_id = self._next_rpc_id
+        return has_answered
+
     def close(self, reason: str) -> None:
         """Close the connection. Pending calls fail."""
         if self._connection is not None:
@@ -171,7 +180,6 @@ class OutgoingConnection:
         if self._successor is not None:
             self._successor.frames_received(frames)
             return
-        self.has_answered = True
         try:
             for frame in frames:
                 if self._closed_because is not None:
@@ -235,6 +243,8 @@ class OutgoingConnection:
         if frame.versions != self._peer_versions and self.peer is not None:
             self._peer_versions = frame.versions
             self._directory.observed(self.peer, decode_versions(frame.versions))
+        if frame.rpc_id >= self._counted_from_id:
+            self._has_answered = True
         call = self._pending.pop(frame.rpc_id, None)
         if call is None:
             return

@@ -135,14 +135,18 @@ class LinkPool:
         return link is not None and link.is_open
 
     def take_answered(self) -> set[Destination]:
-        """The destinations that have answered on a direct connection since the last call."""
-        answered: set[Destination] = set()
-        for (destination, _), link in self._links.items():
-            connection = link.connection
-            if connection is not None and connection.has_answered and link.through is None:
-                connection.has_answered = False
-                answered.add(destination)
-        return answered
+        """The destinations that have answered on a direct connection since the last call.
+
+        A late answer counts only for a probe. Other requests may wait at the peer for long, so
+        their answers can still arrive when this node has lost the ability to send.
+        """
+        return {
+            destination
+            for (destination, lane), link in self._links.items()
+            if link.connection is not None
+            and link.through is None
+            and link.connection.take_answered(counts_late=lane is Swimlane.PROBE)
+        }
 
     def reroute(self, detours: Mapping[PlainNodeId, PlainNodeId]) -> None:
         """Reach these peers through their third nodes, and all others directly. Calls that wait

@@ -137,6 +137,24 @@ async def test_only_the_direct_link_counts_as_answering(nodes: Triangle) -> None
     assert TWO not in fabric.take_answered()
 
 
+@in_triangle
+async def test_a_late_answer_counts_only_for_a_probe(nodes: Triangle) -> None:
+    """Goal: a long poll does not hide that a node cannot send. Method: look between request and
+    answer.
+    """
+    fabric = nodes.one.fabric
+    nodes.world.network.heal()
+    fabric.reroute({})
+    for ask, counts in [(nodes.call, False), (lambda: fabric.probe(TWO), True)]:
+        ask()
+        await asyncio.sleep(1)
+        ask()
+        await asyncio.sleep(0.000_01)
+        assert TWO in fabric.take_answered()
+        await asyncio.sleep(1)
+        assert (TWO in fabric.take_answered()) is counts
+
+
 @pytest.mark.parametrize("is_member", [True, False])
 def test_a_node_that_starts_seeks_a_relay_to_members_only(is_member: bool) -> None:
     """Goal: it needs no gossip, and a relay leads nowhere else. Method: call by address."""

@@ -5,7 +5,7 @@
        ▶ N1 ╱           N1 answers and reports no broken link to N3, so N2 calls N3 through N1.
 
 A link has a direction: it works if the peer answers on connections that this node has opened
-directly. Every answer counts, so only a link without other traffic is probed.
+directly. Every prompt answer counts, so only a link without other traffic is probed.
 
 A link is broken after a number of ticks in which the peer's beat rose and no answer came. Each such
 tick is a turn of the event loop on both nodes. So the limit grows with the slower one, and neither
