@@ -62,7 +62,7 @@ async def boot(node: BareNode) -> RunningNode:
         contact,
         log,
         log_server=opened and start_roles.with_repairs(node, membership, log, opened),
-        worker=start_roles.start_worker(node, me, membership, calls, log),
+        worker=start_roles.start_worker(node, me, membership, calls, log, opened),
         admin=start_roles.start_admin(node, me, membership, log),
         supervisor=start_roles.start_supervisor(node, membership, calls, contact),
     )

@@ -37,8 +37,10 @@ from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.engines import cluster_engine
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.dropped_segments import delete_dropped_segments
+from restate_node.roles.log_server.healing import keep_repaired, keep_scrubbed
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.repair import RepairedLogServer
+from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import prepare
 from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
@@ -97,8 +99,16 @@ async def open_log_server(node: BareNode) -> OpenLogServer | None:
 def with_repairs(
     node: BareNode, membership: Membership, log: LogParts, opened: OpenLogServer
 ) -> LogServerParts:
-    """Add the service that repairs this log server. A node repairs no other."""
+    """Start the repair of damage, and add the service that repairs lost data. A node repairs no
+    other log server.
+    """
     server, store = opened
+    disk, interval_ms = node.ports.disk, node.options.log_server.scrub_interval_ms
+    new_round = partial(RowRepair, server, store, node.cache, log.bifrost, node.fabric)
+    scrubbing = keep_scrubbed(store, disk, node.ports.clock, interval_ms)
+    repairing = keep_repaired(store, server.writer, disk, new_round)
+    node.tasks.spawn(TaskKind.BACKGROUND, "log store scrubber", scrubbing)
+    node.tasks.spawn(TaskKind.BACKGROUND, "log store repair", repairing)
     repaired = RepairedLogServer(server, store, node.cache, node.client, node.ports.clock)
 
     def make(dry_run: bool) -> ServerRepair:
@@ -125,10 +135,11 @@ def start_worker(
     membership: Membership,
     calls: PartitionCalls,
     log: LogParts,
+    opened: OpenLogServer | None,
 ) -> WorkerParts | None:
     """Start the partitions of a worker. Any other node reports that it has none."""
     if not node.has_role(Role.WORKER):
-        node.fabric.router.on(GetNodeState, partial(_report_without_processors, node))
+        node.fabric.router.on(GetNodeState, partial(_report_without_processors, node, opened))
         return None
     snapshots = _snapshot_repository(node, membership.clock)
     listeners = LeadershipListeners(
@@ -157,6 +168,7 @@ def start_worker(
         cluster_format=node.cluster_format,
         record_limit=node.record_limit,
         disk_is_full=lambda: not node.disk_watch.has_room,
+        log_damage=partial(_log_damage, opened),
         exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),
     )
     partitions = PartitionManager(context, node.fabric.router, node.cache.partition_table)
@@ -223,10 +235,16 @@ def _count_workers(node: BareNode) -> int:
     return sum(Role.WORKER in member.roles for member in members)
 
 
-def _report_without_processors(node: BareNode, _: Peer, __: GetNodeState, reply: Reply) -> None:
+def _log_damage(opened: OpenLogServer | None) -> str | None:
+    return None if opened is None else opened.store.damage.text
+
+
+def _report_without_processors(
+    node: BareNode, opened: OpenLogServer | None, _: Peer, __: GetNodeState, reply: Reply
+) -> None:
     assert node.cache.me is not None
     is_full = not node.disk_watch.has_room
-    reply(NodeState(node.cache.me, node.uptime_s, [], disk_is_full=is_full))
+    reply(NodeState(node.cache.me, node.uptime_s, [], is_full, _log_damage(opened)))
 
 
 # ------------------------------------------------------------ admin

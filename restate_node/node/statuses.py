@@ -44,6 +44,6 @@ def _log_server(node: Node) -> LogServerStatus:
     parts = node.running and node.running.log_server
     if parts is None:
         return LogServerStatus.STARTING_UP
-    if parts.server.awaits_space:
+    if parts.server.writer.is_paused:
         return LogServerStatus.FAILSAFE
     return _LOG_SERVER[parts.server.state]

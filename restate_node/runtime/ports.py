@@ -188,10 +188,16 @@ class KeyValueStore(Protocol):
         bytes_max: int = 4 * 1024 * 1024,
         reverse: bool = False,
         keys_only: bool = False,
+        cached: bool = True,
     ) -> list[tuple[bytes, bytes]]:
         """Rows of `[start, end)` in key order (last first when `reverse`), up to either limit, at
-        least one row. With `keys_only` values are not read, and empty.
+        least one row. With `keys_only` values are not read, and empty. Without `cached`, what is
+        read does not displace other rows from the cache.
         """
+        ...
+
+    async def drop_cache(self) -> None:
+        """Make the operating system read the files from the disk again. Raises StoreError."""
         ...
 
     def batch(self) -> WriteBatch: ...

@@ -222,6 +222,12 @@ LOGS: Final = _LOG.gauge("restate_bifrost_logs", "Logs of the cluster.")
 LOG_SERVER_READY: Final = _LOG.gauge(
     "restate_log_server_ready", "Whether the log server accepts records."
 )
+LOG_STORE_DAMAGE: Final = _LOG.counter(
+    "restate_log_server_damage_total", "Damaged rows and files that were found in the log store."
+)
+LOG_STORE_DAMAGED: Final = _LOG.gauge(
+    "restate_log_server_damaged", "Whether the log store has damage that is not repaired yet."
+)
 RECORDS_ENQUEUED: Final = _LOG.counter(
     "restate_bifrost_replicatedloglet_enqueued_records_total",
     "Records that the node passed to sequencers.",

@@ -59,7 +59,7 @@ async def status(
     JSON:
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
        "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}], "stuck_replicas",
-       "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles"}]};
+       "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles", "log_damage"}]};
       with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command
     """
     try:
@@ -114,6 +114,8 @@ def status_report(
 def _troubles(node: str, state: AliveNode) -> Iterator[str]:
     if state.disk_is_full:
         yield f"The disk of {node} is full: it takes no new work"
+    if state.log_damage:
+        yield f"The log store of {node} is damaged: {state.log_damage}"
     if ahead_ms := state.clock_ahead_ms:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         yield f"The clock of {node} is {abs(ahead_ms) / 1000:.1f} s {direction} most others"
@@ -196,6 +198,7 @@ def _document(node: Node, state: NodeState, counts: Counts, metadata: str | None
         "broken_links": [
             {"to": to, "through": through} for to, through in _broken_links(state.alive).items()
         ],
+        "log_damage": state.alive.log_damage or None,
         "stuck_replicas": {str(number): text for number, text in _problems(state.alive).items()},
         "metadata": metadata,
         "leader": counts.leader,

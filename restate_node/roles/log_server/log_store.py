@@ -11,11 +11,12 @@ batch is one run under one key, whatever its number of records. A run also conta
 that was known at that time. So after a restart, the last run gives a lower bound of the global tail
 without an extra write. A row "e" says that the loglets of a log up to that segment have ended: it
 replaces the seals of a server that lost its data. The sum covers key and value: a damaged row is
-reported as an error, and never read as records.
+reported as an error and to `damage`, and never read as records.
 """
 
 from __future__ import annotations
 
+import asyncio
 import struct
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, TypeAlias
@@ -25,13 +26,16 @@ import xxhash
 
 from restate_node.protocol.log.loglet_runs import Span
 from restate_node.protocol.log.loglet_store import LogletState, PersistedLoglet
+from restate_node.roles.log_server.damage import LogDamage
 from restate_node.runtime.ports import (
+    Clock,
     Disk,
     KeyValueStore,
     StoreDamaged,
     StoreError,
     StoreOptions,
 )
+from restate_node.runtime.scrubbing import scrub
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import (
     LogId,
@@ -48,7 +52,10 @@ from restate_node.types.messages.log import StoredRun
 DATA: Final = "data"
 METADATA: Final = "metadata"
 DIRECTORY: Final = "log-store"
+COMPLETE_COPY: Final = f"{DIRECTORY}-complete"
+"""It is about to replace the store (`rewrite`)."""
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
+STORE_OPTIONS: Final = StoreOptions((DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES)
 SCAN_ROWS_MAX: Final = 512
 ENDED_LOGS_MAX: Final = 1_000_000
 REPLACE_ADVICE: Final = (
@@ -70,6 +77,7 @@ _encode = msgspec.msgpack.Encoder().encode
 DecodedRun: TypeAlias = tuple[LogletOffset, StoredRun]
 """A run, and the global tail that was known when it was stored."""
 DecodeRun: TypeAlias = Callable[[bytes, bytes], DecodedRun | None]
+Rows: TypeAlias = list[tuple[bytes, bytes]]
 
 
 class CorruptStore(Exception):
@@ -106,6 +114,24 @@ class DeleteRange(msgspec.Struct, frozen=True):
 Change: TypeAlias = Put | DeleteRange
 
 
+def run_key(loglet: LogletId, first_offset: int) -> bytes:
+    """The key of a run."""
+    return _DATA_KEY.pack(loglet, first_offset)
+
+
+def position_of(key: bytes) -> tuple[LogletId, LogletOffset]:
+    """The loglet and the first offset in the key of a run."""
+    return LogletId(int.from_bytes(key[:8])), LogletOffset(int.from_bytes(key[8:12]))
+
+
+def tail_of_row(key: bytes, value: bytes) -> int:
+    """The lowest offset at which the next run can begin."""
+    try:
+        return position_of(key)[1] + _decode_run(key, value)[1].count
+    except CorruptStore:
+        return position_of(key)[1] + 1
+
+
 def run_row(loglet: LogletId, run: StoredRun, known_global_tail: LogletOffset) -> Put:
     """The row of a run."""
     key = _DATA_KEY.pack(loglet, run.first_offset)
@@ -123,6 +149,9 @@ class LogStore:
 
     def __init__(self, store: KeyValueStore) -> None:
         self.store = store
+        self.damage = LogDamage()
+        self.writing_directly = asyncio.Lock()
+        """Held for writes that do not go through the writer."""
         rows = store.scan(METADATA, b"e", b"f", rows_max=ENDED_LOGS_MAX, bytes_max=1 << 30)
         self._ended: dict[LogId, SegmentIndex] = {
             _ENDED.unpack(key)[1]: _INDEX.unpack(value)[0] for key, value in rows
@@ -131,9 +160,11 @@ class LogStore:
     @staticmethod
     def open(disk: Disk) -> LogStore:
         """Open or create the database. Raises StoreError."""
-        options = StoreOptions((DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES)
+        if disk.exists(COMPLETE_COPY) and not disk.exists(DIRECTORY):
+            disk.rename(COMPLETE_COPY, DIRECTORY)
+        disk.remove_tree(COMPLETE_COPY)
         try:
-            return LogStore(disk.open_store(DIRECTORY, options))
+            return LogStore(disk.open_store(DIRECTORY, STORE_OPTIONS))
         except StoreDamaged as error:
             raise StoreError(f"{error}: {REPLACE_ADVICE}") from error
 
@@ -156,16 +187,13 @@ class LogStore:
         """
         if all(self._ended.get(log) == segment for log, segment in through.items()):
             return
-        batch = self.store.batch()
-        for log, segment in through.items():
-            batch.put(METADATA, _ENDED.pack(b"e", log), _INDEX.pack(segment))
-        self.store.write(batch)
-        await self.store.sync()
+        await self._write_metadata(
+            {_ENDED.pack(b"e", log): _INDEX.pack(segment) for log, segment in through.items()}
+        )
         self._ended.update(through)
 
     def _load(self, loglet: LogletId) -> LogletState:
-        raw = self.store.get(METADATA, _loglet_key(loglet))
-        persisted = _decode_persisted(raw) if raw is not None else None
+        persisted = self._persisted(loglet)
         last = self._last_run_before(loglet, LogletOffset(OFFSET_MAX + 1))
         if last is None:
             return LogletState(loglet, persisted)
@@ -179,19 +207,19 @@ class LogStore:
         so that the caller may stop early. Raises CorruptStore if a run is damaged, unless it begins
         before the window and so may lie outside of it.
         """
-        return self._runs(loglet, window, _decode_run)
+        return self._runs(loglet, window, self._run)
 
     def sound_runs(self, loglet: LogletId, window: Span) -> Iterator[StoredRun]:
         """The same runs, without damaged ones."""
-        return self._runs(loglet, window, _decode_sound_run)
+        return self._runs(loglet, window, self.sound_run)
 
     def _runs(self, loglet: LogletId, window: Span, decode: DecodeRun) -> Iterator[StoredRun]:
         start = _DATA_KEY.pack(loglet, window.first)
         end = _DATA_KEY.pack(loglet, window.tail)
-        rows = self.store.scan(DATA, start, end, rows_max=SCAN_ROWS_MAX)
-        if not rows or rows[0][0] != start or decode is _decode_sound_run:
+        rows = self._scan(start, end, SCAN_ROWS_MAX)
+        if not rows or rows[0][0] != start or decode == self.sound_run:
             before = self._last_row_before(loglet, window.first)
-            decoded = None if before is None else _decode_sound_run(*before)
+            decoded = None if before is None else self.sound_run(*before)
             if decoded is not None and decoded[1].first_offset + decoded[1].count > window.first:
                 yield decoded[1]
         while True:
@@ -205,7 +233,7 @@ class LogStore:
             if not rows or tail >= window.tail:
                 return
             start = rows[-1][0] + b"\x00"
-            rows = self.store.scan(DATA, start, end, rows_max=SCAN_ROWS_MAX)
+            rows = self._scan(start, end, SCAN_ROWS_MAX)
 
     def rows_below(self, loglet: LogletId, trim_point: LogletOffset) -> DeleteRange:
         """The runs that end at or below the trim point."""
@@ -221,38 +249,127 @@ class LogStore:
         """The runs of all earlier segments of a log, if there are any. Raises StoreError."""
         start = _DATA_KEY.pack(loglet_id(log, SegmentIndex(0)), 0)
         end = _DATA_KEY.pack(loglet_id(log, segment), 0)
-        has_rows = start < end and self.store.scan(DATA, start, end, rows_max=1, keys_only=True)
+        has_rows = start < end and self._scan(start, end, 1, keys_only=True)
         return DeleteRange(DATA, start, end) if has_rows else None
 
     def marker(self) -> bytes | None:
         """The storage marker. None in a new database."""
-        return self.store.get(METADATA, _MARKER_KEY)
+        return self._get(METADATA, _MARKER_KEY)
 
     async def write_marker(self, marker: bytes) -> None:
         """Write the storage marker durably. Raises StoreError."""
-        batch = self.store.batch()
-        batch.put(METADATA, _MARKER_KEY, marker)
-        self.store.write(batch)
-        await self.store.sync()
+        await self._write_metadata({_MARKER_KEY: marker})
 
     async def forget_marker(self) -> None:
         """Remove the storage marker durably, because the store is incomplete. Raises StoreError."""
-        batch = self.store.batch()
-        batch.delete(METADATA, _MARKER_KEY)
-        self.store.write(batch)
-        await self.store.sync()
+        await self._write_metadata({_MARKER_KEY: None})
+
+    # ------------------------------------------------------------ for repairs
+
+    async def scrub(self, clock: Clock) -> None:
+        """Read all rows slowly, and report the damaged ones. Raises StoreError."""
+        try:
+            await scrub(self.store, METADATA, clock)
+            await scrub(self.store, DATA, clock, self.sound_run)
+        except StoreDamaged as error:
+            self.damage.note_files(error)
+            raise
+
+    def sound_run(self, key: bytes, value: bytes) -> DecodedRun | None:
+        """Decode a row. None if it is damaged."""
+        try:
+            return self._run(key, value)
+        except CorruptStore:
+            return None
+
+    def is_damaged(self, key: bytes) -> bool:
+        """Whether the row exists, and is not a sound run."""
+        value = self._get(DATA, key)
+        return value is not None and self.sound_run(key, value) is None
+
+    def next_run(self, key: bytes) -> LogletOffset | None:
+        """The first offset of the next row of the same loglet."""
+        end = run_key(position_of(key)[0], OFFSET_MAX + 1)
+        rows = self._scan(key + b"\x00", end, 1, keys_only=True)
+        return position_of(rows[0][0])[1] if rows else None
+
+    def trim_point(self, loglet: LogletId) -> LogletOffset:
+        """The stored trim point. Unlike `load`, this reads no run."""
+        return (self._persisted(loglet) or PersistedLoglet()).trim_point
+
+    def metadata_pages(self) -> Iterator[tuple[Rows, dict[LogletId, LogletOffset]]]:
+        """All rows besides runs, with the trim points of the loglets among them. Each loglet that
+        has runs is there.
+        """
+        start = b""
+        while rows := self.store.scan(METADATA, start, b"\xff", rows_max=SCAN_ROWS_MAX):
+            loglets = [LogletId(int.from_bytes(key[1:])) for key, _ in rows if key[:1] == b"l"]
+            yield rows, {loglet: self.trim_point(loglet) for loglet in loglets}
+            start = rows[-1][0] + b"\x00"
+
+    # ------------------------------------------------------------ inside
+
+    async def _write_metadata(self, rows: Mapping[bytes, bytes | None]) -> None:
+        async with self.writing_directly:
+            batch = self.store.batch()
+            for key, value in rows.items():
+                if value is None:
+                    batch.delete(METADATA, key)
+                else:
+                    batch.put(METADATA, key, value)
+            self.store.write(batch)
+            await self.store.sync()
+
+    def _persisted(self, loglet: LogletId) -> PersistedLoglet | None:
+        raw = self._get(METADATA, _loglet_key(loglet))
+        try:
+            return None if raw is None else _decode_persisted(raw)
+        except CorruptStore as error:
+            self.damage.note_files(error)
+            raise
+
+    def _run(self, key: bytes, value: bytes) -> DecodedRun:
+        try:
+            return _decode_run(key, value)
+        except CorruptStore as error:
+            self.damage.note_row(key, error)
+            raise
+
+    def _get(self, family: str, key: bytes) -> bytes | None:
+        try:
+            return self.store.get(family, key)
+        except StoreDamaged as error:
+            self.damage.note_files(error)
+            raise
+
+    def _scan(
+        self,
+        start: bytes,
+        end: bytes,
+        rows_max: int,
+        *,
+        reverse: bool = False,
+        keys_only: bool = False,
+    ) -> Rows:
+        try:
+            return self.store.scan(
+                DATA, start, end, rows_max=rows_max, reverse=reverse, keys_only=keys_only
+            )
+        except StoreDamaged as error:
+            self.damage.note_files(error)
+            raise
 
     def _begins_run(self, loglet: LogletId, offset: LogletOffset) -> bool:
         start = _DATA_KEY.pack(loglet, offset)
-        return bool(self.store.scan(DATA, start, start + b"\x00", rows_max=1, keys_only=True))
+        return bool(self._scan(start, start + b"\x00", 1, keys_only=True))
 
     def _last_run_before(self, loglet: LogletId, tail: LogletOffset) -> DecodedRun | None:
         row = self._last_row_before(loglet, tail)
-        return None if row is None else _decode_run(*row)
+        return None if row is None else self._run(*row)
 
     def _last_row_before(self, loglet: LogletId, tail: LogletOffset) -> tuple[bytes, bytes] | None:
         start, end = _DATA_KEY.pack(loglet, 0), _DATA_KEY.pack(loglet, tail)
-        rows = self.store.scan(DATA, start, end, rows_max=1, reverse=True)
+        rows = self._scan(start, end, 1, reverse=True)
         return rows[0] if rows else None
 
 
@@ -260,23 +377,15 @@ def _loglet_key(loglet: LogletId) -> bytes:
     return b"l" + loglet.to_bytes(8, "big")
 
 
-def _decode_sound_run(key: bytes, value: bytes) -> DecodedRun | None:
-    """Decode a row. None if it is damaged."""
-    try:
-        return _decode_run(key, value)
-    except CorruptStore:
-        return None
-
-
 def _decode_run(key: bytes, value: bytes) -> DecodedRun:
     if len(key) != _DATA_KEY.size or len(value) < _BODY_FROM:
-        raise CorruptStore(f"the log store holds a malformed row {key.hex()}: {REPLACE_ADVICE}")
+        raise CorruptStore(f"the log store holds a malformed row {key.hex()}")
     _, first = _DATA_KEY.unpack(key)
     known_tail, count = _VALUE_HEAD.unpack_from(value)
     run = StoredRun(LogletOffset(first), count, value[_BODY_FROM:])
     expected = _CHECKSUM.unpack_from(value, _VALUE_HEAD.size)[0]
     if _checksum(key, value[: _VALUE_HEAD.size], run.body) != expected:
-        raise CorruptStore(f"the log store holds a damaged row {key.hex()}: {REPLACE_ADVICE}")
+        raise CorruptStore(f"the log store holds a damaged row {key.hex()}")
     return LogletOffset(known_tail), run
 
 

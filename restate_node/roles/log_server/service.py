@@ -85,7 +85,8 @@ class LogServer:
         self._fabric = fabric
         self._clock = clock
         self._tasks = tasks
-        self._writer = Writer(store.store, self._disk_failed)
+        self.damage = store.damage
+        self.writer = Writer(store.store, self._disk_failed, store.damage.note_files)
         self._reclaim = Reclaim()
         self._workers: OrderedDict[LogletId, LogletWorker] = OrderedDict()
         self._loop = asyncio.get_running_loop()
@@ -101,7 +102,7 @@ class LogServer:
         self._serve_reads(GetDigest, LogletWorker.digest)
         self._serve_reads(GetRecords, LogletWorker.records)
         self._serve_reads(GetChecksums, LogletWorker.checksums)
-        self._tasks.spawn(TaskKind.LOG_SERVER, "log server writer", self._writer.run())
+        self._tasks.spawn(TaskKind.LOG_SERVER, "log server writer", self.writer.run())
         reclaiming = self._reclaim.run(self._store.store)
         self._tasks.spawn(TaskKind.BACKGROUND, "log server disk", reclaiming)
         if mode is StartMode.WHOLE:
@@ -142,17 +143,12 @@ class LogServer:
 
     def delete(self, rows: DeleteRange) -> None:
         """Delete records that no log has any more, and free their disk space."""
-        self._writer.stage([rows], lambda _: self._reclaim.note(rows))
+        self.writer.stage([rows], lambda _: self._reclaim.note(rows))
 
     @property
     def is_ready(self) -> bool:
         """Whether the log server accepts records."""
-        return self.state is LogServerState.READY and not self.awaits_space
-
-    @property
-    def awaits_space(self) -> bool:
-        """Whether the disk is full. The log server then accepts nothing until there is space."""
-        return self._writer.awaits_space
+        return self.state is LogServerState.READY and not self.writer.is_paused
 
     def worker(self, loglet: LogletId) -> LogletWorker:
         """The worker of a loglet, loaded if necessary. Raises RpcFailure if it cannot be read."""
@@ -162,7 +158,7 @@ class LogServer:
             return worker
         try:
             worker = LogletWorker(
-                self._store.load(loglet), self._store, self._writer, self._reclaim.note
+                self._store.load(loglet), self._store, self.writer, self._reclaim.note
             )
         except (CorruptStore, StoreError) as error:
             raise RpcFailure(RpcCode.FAILED, str(error)) from None
@@ -181,7 +177,7 @@ class LogServer:
         self.state = LogServerState.STOPPING
         for request in SERVED:
             self._fabric.router.forget(request)
-        self._writer.stop()
+        self.writer.stop()
         await self._store.store.close()
 
     def _on_store(self, peer: Peer, store: Store, reply: Reply) -> None:

@@ -10,13 +10,15 @@ pages that the kernel dropped. If the store is only busy, the writer retries.
 If the disk is full, the writer waits. It keeps rows that are not synced in memory, and their
 callers get no answer yet. When there is space, it opens the store again. The store then holds all
 synced rows, and perhaps the first of the others. So the writer writes the others again, in the same
-order: rows are only put and deleted by key, so the result is the same.
+order: rows are only put and deleted by key, so the result is the same. The writer waits in the
+same way while the files of a damaged store are replaced (`rewrite`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
 
 import msgspec
@@ -24,8 +26,16 @@ import structlog
 
 from restate_node.roles.log_server.log_store import Change, Put
 from restate_node.runtime.full_disk import FULL_PAUSE_S
-from restate_node.runtime.ports import KeyValueStore, StoreBusy, StoreError, StoreFull, WriteBatch
+from restate_node.runtime.ports import (
+    KeyValueStore,
+    StoreBusy,
+    StoreDamaged,
+    StoreError,
+    StoreFull,
+    WriteBatch,
+)
 from restate_node.runtime.waiters import Waiters
+from restate_node.runtime.watch import Watch
 
 logger = structlog.get_logger(__name__)
 
@@ -50,8 +60,14 @@ class Staged(msgspec.Struct, frozen=True):
 class Writer:
     """The only writer of records to a log store."""
 
-    def __init__(self, store: KeyValueStore, on_failure: Callable[[StoreError], None]) -> None:
+    def __init__(
+        self,
+        store: KeyValueStore,
+        on_failure: Callable[[StoreError], None],
+        on_damage: Callable[[StoreDamaged], None] = lambda _: None,
+    ) -> None:
         self._store = store
+        self._on_damage = on_damage
         self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
         self._staged: list[Staged] = []
@@ -60,13 +76,20 @@ class Writer:
         self._failed = False
         self._gathered_bytes = 0
         self._bytes = 0
-        self.awaits_space = False
-        """Whether the disk is full. While the store is opened again, it cannot be read either."""
+        self._is_paused = Watch(False)
+        self._files = asyncio.Lock()
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the disk is full, or the store is being replaced. While the store is opened
+        again, it cannot be read either.
+        """
+        return self._is_paused.value
 
     @property
     def is_full(self) -> bool:
         """Whether callers should retry later."""
-        return self._bytes >= STAGED_BYTES_MAX or self.awaits_space
+        return self._bytes >= STAGED_BYTES_MAX or self.is_paused
 
     def stage(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
         """Write rows and sync them. Callbacks are called in the order of staging."""
@@ -88,13 +111,33 @@ class Writer:
         self._deny(self._staged)
         self._staged = []
 
+    def fail(self, error: StoreError) -> None:
+        """Accept no more records until a restart."""
+        self._fail(error, [])
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncGenerator[None]:
+        """Write nothing meanwhile, and open the store again afterwards. The caller may close it,
+        and replace its files with a copy.
+        """
+        async with self._files:
+            if self._failed:
+                raise StoreError("the log server takes no writes until the node is restarted")
+            self._is_paused.set(True)
+            self._work.wake()
+            yield
+
+    async def resumed(self) -> None:
+        """Wait until the writer works again, or has failed."""
+        await self._is_paused.until(lambda is_paused: not is_paused)
+
     def settle(self) -> bool:
         """Write the staged rows, so that reads of the store include them. False if the store is
         busy.
         """
-        if self._staged and not self.awaits_space:
+        if self._staged and not self.is_paused:
             self._write()
-        return not self._staged and not self.awaits_space
+        return not self._staged and not self.is_paused
 
     async def run(self) -> None:
         """Write and sync in rounds. Cancellation abandons the callbacks: their stores are then
@@ -102,8 +145,8 @@ class Writer:
         """
         while True:
             self.settle()
-            if self.awaits_space:
-                await self._reopen()
+            if self.is_paused:
+                await self._resume()
             elif self._written:
                 await self._sync()
             elif self._staged:
@@ -115,9 +158,9 @@ class Writer:
         syncing, self._written = self._written, []
         try:
             await self._store.sync()
-        except StoreFull as error:
+        except (StoreFull, StoreDamaged) as error:
             self._written = syncing + self._written
-            self._await_space(error)
+            self._pause(error)
             return
         except StoreError as error:
             self._fail(error, syncing)
@@ -126,15 +169,20 @@ class Writer:
             self._bytes -= staged.size_bytes
             staged.on_durable(True)
 
-    def _await_space(self, error: StoreFull) -> None:
-        if not self.awaits_space:
+    def _pause(self, error: StoreFull | StoreDamaged) -> None:
+        if isinstance(error, StoreDamaged):  # a compaction has met it
+            self._on_damage(error)
+        elif not self.is_paused:
             logger.warning("log server waiting for disk space", reason=str(error))
-        self.awaits_space = True
+        self._is_paused.set(True)
 
-    async def _reopen(self) -> None:
-        """Wait until all unsynced rows are written again, or the store fails permanently."""
-        while self.awaits_space:
+    async def _resume(self) -> None:
+        """Try once to open the store again, and to write all unsynced rows."""
+        if not self._files.locked():
             await asyncio.sleep(FULL_PAUSE_S)
+        async with self._files:
+            if not self.is_paused:
+                return
             try:
                 await self._store.reopen()
                 if self._store.lost_writes:
@@ -143,14 +191,13 @@ class Writer:
                 rest = self._written + self._staged
                 self._store.write(self._batch(rest))
             except (StoreFull, StoreBusy):
-                continue
+                return
             except StoreError as error:
-                self.awaits_space = False
-                self._fail(error, [])
+                self.fail(error)
                 return
             self._written, self._staged = rest, []
-            self.awaits_space = False
-            logger.info("log server has disk space again")
+            self._is_paused.set(False)
+            logger.info("log server accepts records again")
 
     def _write(self) -> None:
         """Write all staged rows in one batch. They stay staged while the store is busy or full."""
@@ -160,9 +207,9 @@ class Writer:
         except StoreBusy:
             self._staged = staged
             return
-        except StoreFull as error:
+        except (StoreFull, StoreDamaged) as error:
             self._staged = staged
-            self._await_space(error)
+            self._pause(error)
             return
         except StoreError as error:
             self._fail(error, staged)
@@ -182,6 +229,7 @@ class Writer:
 
     def _fail(self, error: StoreError, waiting: list[Staged]) -> None:
         self._failed = True
+        self._is_paused.set(False)
         logger.error("log store failed; no more stores are accepted", reason=str(error))
         self._on_failure(error)
         waiting = waiting + self._written + self._staged

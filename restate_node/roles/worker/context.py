@@ -82,12 +82,16 @@ class WorkerContext:
     record_limit: RecordLimit = field(default_factory=RecordLimit)
     disk_is_full: Callable[[], bool] = lambda: False
     """Whether the node takes no new work, because its disk has no room for it."""
+    log_damage: Callable[[], str | None] = lambda: None
+    """For the state of the node, which its worker reports."""
     fabric: Fabric | None = None
     """None: replicas get no stores from their peers."""
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor opens its store."""
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor completes the index of its store."""
+    scrubbing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while a processor reads its whole store."""
     drain_pace: DrainPace = field(default_factory=DrainPace)
     turn_budget: TurnBudget = field(default_factory=TurnBudget)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))

@@ -116,6 +116,7 @@ class SimStore:
 
     def get(self, family: str, key: bytes) -> bytes | None:
         self._check_open()
+        self._check_block(family, key)
         return self._rows(family).get(key)
 
     def scan(
@@ -128,6 +129,7 @@ class SimStore:
         bytes_max: int = 4 * 1024 * 1024,
         reverse: bool = False,
         keys_only: bool = False,
+        cached: bool = True,
     ) -> list[Row]:
         self._check_open()
         assert rows_max > 0, "rows_max bounds a scan; it must be positive"
@@ -135,12 +137,20 @@ class SimStore:
         found: list[Row] = []
         size = 0
         for key, value in rows.rows(start, end, rows_max, reverse=reverse):
+            self._check_block(family, key)
             row = (key, b"" if keys_only else value)
             size += len(key) + len(row[1])
             if found and size > bytes_max:
                 break
             found.append(row)
         return found
+
+    async def drop_cache(self) -> None:
+        self._check_open()
+
+    def _check_block(self, family: str, key: bytes) -> None:
+        if self._image.bad_blocks and (family, key) in self._image.bad_blocks:
+            raise StoreDamaged(f"{self._path}: block checksum mismatch")
 
     def _rows(self, family: str) -> SortedMap:
         if self._image.is_damaged:
@@ -208,6 +218,7 @@ class SimStore:
         await self.close()
         self._check_alive()
         self._medium.check_space(self._path, 1)
+        self._image = self._medium.stores[self._path]  # the directory may have been replaced
         self._image.owner = self._owner
         self._open()
 

@@ -91,6 +91,8 @@ class NodeState(_Message, frozen=True):
     """The node accepts no new work, and others should lead its partitions. Nodes of version 0.1.0
     do not send this field, and ignore it.
     """
+    log_damage: str | None = None
+    """What is damaged in its log store, and what to do. Earlier releases ignore it."""
 
 
 class Assignment(_Message, frozen=True):

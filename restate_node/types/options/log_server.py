@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated
 
-from restate_node.types.options.settings import flag
+from restate_node.types.options.settings import HOUR_MS, duration, flag
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,3 +19,11 @@ class LogServerOptions:
             "replicated-loglet repair`. Until then it takes no records and promises nothing."
         ),
     ] = False
+    scrub_interval_ms: Annotated[
+        int,
+        duration(
+            "The pause between two slow reads of all records, which find damage. 0: only after "
+            "another read has met damage.",
+            minimum=0,
+        ),
+    ] = HOUR_MS

@@ -8,6 +8,7 @@ from typing import Annotated
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.settings import (
+    DAY_MS,
     MEBIBYTE,
     MINUTE_MS,
     choice,
@@ -47,6 +48,13 @@ class WorkerOptions:
     trim_delay_interval_ms: Annotated[
         int, duration("How long a log is kept after it became durable.", minimum=0)
     ] = 10 * MINUTE_MS
+    scrub_interval_ms: Annotated[
+        int,
+        duration(
+            "The pause between two slow reads of a partition store, which find damage. 0: never.",
+            minimum=0,
+        ),
+    ] = DAY_MS
     invoker: Annotated[InvokerOptions, table("Calls to the services of users.")] = field(
         default_factory=InvokerOptions
     )

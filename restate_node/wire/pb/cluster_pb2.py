@@ -27,7 +27,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from restate_node.wire.pb import common_pb2 as restate_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15restate/cluster.proto\x12\x0frestate.cluster\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14restate/common.proto\"\xed\x02\n\x0c\x43lusterState\x12\x31\n\x0elast_refreshed\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x35\n\x14nodes_config_version\x18\x02 \x01(\x0b\x32\x17.restate.common.Version\x12\x38\n\x17partition_table_version\x18\x03 \x01(\x0b\x32\x17.restate.common.Version\x12\x37\n\x05nodes\x18\x04 \x03(\x0b\x32(.restate.cluster.ClusterState.NodesEntry\x12\x36\n\x15logs_metadata_version\x18\x05 \x01(\x0b\x32\x17.restate.common.Version\x1aH\n\nNodesEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12)\n\x05value\x18\x02 \x01(\x0b\x32\x1a.restate.cluster.NodeState:\x02\x38\x01\"l\n\tNodeState\x12+\n\x05\x61live\x18\x01 \x01(\x0b\x32\x1a.restate.cluster.AliveNodeH\x00\x12)\n\x04\x64\x65\x61\x64\x18\x02 \x01(\x0b\x32\x19.restate.cluster.DeadNodeH\x00\x42\x07\n\x05state\"\x98\x03\n\tAliveNode\x12@\n\x14generational_node_id\x18\x01 \x01(\x0b\x32\".restate.common.GenerationalNodeId\x12\x35\n\x11last_heartbeat_at\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12>\n\npartitions\x18\x03 \x03(\x0b\x32*.restate.cluster.AliveNode.PartitionsEntry\x12\x10\n\x08uptime_s\x18\x04 \x01(\x04\x12\x15\n\x0c\x64isk_is_full\x18\xe8\x07 \x01(\x08\x12\x17\n\x0e\x63lock_ahead_ms\x18\xe9\x07 \x01(\x12\x12\x32\n\x0c\x62roken_links\x18\xf2\x07 \x03(\x0b\x32\x1b.restate.cluster.BrokenLink\x1a\\\n\x0fPartitionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\x38\n\x05value\x18\x02 \x01(\x0b\x32).restate.cluster.PartitionProcessorStatus:\x02\x38\x01\">\n\nBrokenLink\x12\x0e\n\x06target\x18\x01 \x01(\r\x12\x14\n\x07through\x18\x02 \x01(\rH\x00\x88\x01\x01\x42\n\n\x08_through\"?\n\x08\x44\x65\x61\x64Node\x12\x33\n\x0flast_seen_alive\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xfc\t\n\x18PartitionProcessorStatus\x12.\n\nupdated_at\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\x0cplanned_mode\x18\x02 \x01(\x0e\x32\x18.restate.cluster.RunMode\x12\x30\n\x0e\x65\x66\x66\x65\x63tive_mode\x18\x03 \x01(\x0e\x32\x18.restate.cluster.RunMode\x12\x44\n\x1alast_observed_leader_epoch\x18\x04 \x01(\x0b\x32\x1b.restate.common.LeaderEpochH\x00\x88\x01\x01\x12>\n\x19last_observed_leader_node\x18\x05 \x01(\x0b\x32\x16.restate.common.NodeIdH\x01\x88\x01\x01\x12\x36\n\x14last_applied_log_lsn\x18\x06 \x01(\x0b\x32\x13.restate.common.LsnH\x02\x88\x01\x01\x12?\n\x16last_record_applied_at\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.TimestampH\x03\x88\x01\x01\x12\x34\n\rreplay_status\x18\t \x01(\x0e\x32\x1d.restate.cluster.ReplayStatus\x12-\n\x0b\x64urable_lsn\x18\n \x01(\x0b\x32\x13.restate.common.LsnH\x04\x88\x01\x01\x12\x31\n\x0ftarget_tail_lsn\x18\x0b \x01(\x0b\x32\x13.restate.common.LsnH\x05\x88\x01\x01\x12\x37\n\x15last_archived_log_lsn\x18\x0c \x01(\x0b\x32\x13.restate.common.LsnH\x06\x88\x01\x01\x12\x44\n\x1elast_applied_rule_book_version\x18\r \x01(\x0b\x32\x17.restate.common.VersionH\x07\x88\x01\x01\x12\x41\n\x1blast_applied_schema_version\x18\x0e \x01(\x0b\x32\x17.restate.common.VersionH\x08\x88\x01\x01\x12\x18\n\x10\x65nabled_features\x18\x0f \x03(\t\x12\x1c\n\x0fstorage_version\x18\x10 \x01(\rH\t\x88\x01\x01\x12\x41\n\x17\x64\x65tailed_effective_mode\x18\x11 \x01(\x0e\x32 .restate.cluster.DetailedRunMode\x12\x34\n\rbroken_reason\x18\x12 \x01(\x0e\x32\x1d.restate.cluster.BrokenReason\x12\x10\n\x07problem\x18\xe8\x07 \x01(\t\x12,\n\x08transfer\x18\xe9\x07 \x01(\x0b\x32\x19.restate.cluster.TransferB\x1d\n\x1b_last_observed_leader_epochB\x1c\n\x1a_last_observed_leader_nodeB\x17\n\x15_last_applied_log_lsnB\x19\n\x17_last_record_applied_atB\x0e\n\x0c_durable_lsnB\x12\n\x10_target_tail_lsnB\x18\n\x16_last_archived_log_lsnB!\n\x1f_last_applied_rule_book_versionB\x1e\n\x1c_last_applied_schema_versionB\x12\n\x10_storage_version\"F\n\x08Transfer\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\x12\x16\n\x0ereceived_bytes\x18\x03 \x01(\x04\"3\n\x13ReplicationProperty\x12\x1c\n\x14replication_property\x18\x01 \x01(\t\"\xa2\x01\n\x0f\x42ifrostProvider\x12\x10\n\x08provider\x18\x01 \x01(\t\x12G\n\x14replication_property\x18\x02 \x01(\x0b\x32$.restate.cluster.ReplicationPropertyH\x00\x88\x01\x01\x12\x1b\n\x13target_nodeset_size\x18\x03 \x01(\rB\x17\n\x15_replication_property\"\xce\x01\n\x14\x43lusterConfiguration\x12\x16\n\x0enum_partitions\x18\x01 \x01(\r\x12H\n\x15partition_replication\x18\x02 \x01(\x0b\x32$.restate.cluster.ReplicationPropertyH\x00\x88\x01\x01\x12:\n\x10\x62ifrost_provider\x18\x03 \x01(\x0b\x32 .restate.cluster.BifrostProviderB\x18\n\x16_partition_replication*3\n\x07RunMode\x12\x0e\n\nRM_UNKNOWN\x10\x00\x12\n\n\x06LEADER\x10\x01\x12\x0c\n\x08\x46OLLOWER\x10\x02*p\n\x0f\x44\x65tailedRunMode\x12\x0f\n\x0b\x44RM_UNKNOWN\x10\x00\x12\x11\n\rDRM_CANDIDATE\x10\x01\x12\x10\n\x0c\x44RM_FOLLOWER\x10\x02\x12\x17\n\x13\x44RM_BECOMING_LEADER\x10\x03\x12\x0e\n\nDRM_LEADER\x10\x04*I\n\x0cReplayStatus\x12\x0e\n\nRS_UNKNOWN\x10\x00\x12\x0c\n\x08STARTING\x10\x01\x12\n\n\x06\x41\x43TIVE\x10\x02\x12\x0f\n\x0b\x43\x41TCHING_UP\x10\x03*6\n\x0c\x42rokenReason\x12\x11\n\rBR_NOT_BROKEN\x10\x00\x12\x13\n\x0f\x42R_AHEAD_OF_LOG\x10\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15restate/cluster.proto\x12\x0frestate.cluster\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14restate/common.proto\"\xed\x02\n\x0c\x43lusterState\x12\x31\n\x0elast_refreshed\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x35\n\x14nodes_config_version\x18\x02 \x01(\x0b\x32\x17.restate.common.Version\x12\x38\n\x17partition_table_version\x18\x03 \x01(\x0b\x32\x17.restate.common.Version\x12\x37\n\x05nodes\x18\x04 \x03(\x0b\x32(.restate.cluster.ClusterState.NodesEntry\x12\x36\n\x15logs_metadata_version\x18\x05 \x01(\x0b\x32\x17.restate.common.Version\x1aH\n\nNodesEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12)\n\x05value\x18\x02 \x01(\x0b\x32\x1a.restate.cluster.NodeState:\x02\x38\x01\"l\n\tNodeState\x12+\n\x05\x61live\x18\x01 \x01(\x0b\x32\x1a.restate.cluster.AliveNodeH\x00\x12)\n\x04\x64\x65\x61\x64\x18\x02 \x01(\x0b\x32\x19.restate.cluster.DeadNodeH\x00\x42\x07\n\x05state\"\xad\x03\n\tAliveNode\x12@\n\x14generational_node_id\x18\x01 \x01(\x0b\x32\".restate.common.GenerationalNodeId\x12\x35\n\x11last_heartbeat_at\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12>\n\npartitions\x18\x03 \x03(\x0b\x32*.restate.cluster.AliveNode.PartitionsEntry\x12\x10\n\x08uptime_s\x18\x04 \x01(\x04\x12\x15\n\x0c\x64isk_is_full\x18\xe8\x07 \x01(\x08\x12\x17\n\x0e\x63lock_ahead_ms\x18\xe9\x07 \x01(\x12\x12\x32\n\x0c\x62roken_links\x18\xf2\x07 \x03(\x0b\x32\x1b.restate.cluster.BrokenLink\x12\x13\n\nlog_damage\x18\xfc\x07 \x01(\t\x1a\\\n\x0fPartitionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\x38\n\x05value\x18\x02 \x01(\x0b\x32).restate.cluster.PartitionProcessorStatus:\x02\x38\x01\">\n\nBrokenLink\x12\x0e\n\x06target\x18\x01 \x01(\r\x12\x14\n\x07through\x18\x02 \x01(\rH\x00\x88\x01\x01\x42\n\n\x08_through\"?\n\x08\x44\x65\x61\x64Node\x12\x33\n\x0flast_seen_alive\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xfc\t\n\x18PartitionProcessorStatus\x12.\n\nupdated_at\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\x0cplanned_mode\x18\x02 \x01(\x0e\x32\x18.restate.cluster.RunMode\x12\x30\n\x0e\x65\x66\x66\x65\x63tive_mode\x18\x03 \x01(\x0e\x32\x18.restate.cluster.RunMode\x12\x44\n\x1alast_observed_leader_epoch\x18\x04 \x01(\x0b\x32\x1b.restate.common.LeaderEpochH\x00\x88\x01\x01\x12>\n\x19last_observed_leader_node\x18\x05 \x01(\x0b\x32\x16.restate.common.NodeIdH\x01\x88\x01\x01\x12\x36\n\x14last_applied_log_lsn\x18\x06 \x01(\x0b\x32\x13.restate.common.LsnH\x02\x88\x01\x01\x12?\n\x16last_record_applied_at\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.TimestampH\x03\x88\x01\x01\x12\x34\n\rreplay_status\x18\t \x01(\x0e\x32\x1d.restate.cluster.ReplayStatus\x12-\n\x0b\x64urable_lsn\x18\n \x01(\x0b\x32\x13.restate.common.LsnH\x04\x88\x01\x01\x12\x31\n\x0ftarget_tail_lsn\x18\x0b \x01(\x0b\x32\x13.restate.common.LsnH\x05\x88\x01\x01\x12\x37\n\x15last_archived_log_lsn\x18\x0c \x01(\x0b\x32\x13.restate.common.LsnH\x06\x88\x01\x01\x12\x44\n\x1elast_applied_rule_book_version\x18\r \x01(\x0b\x32\x17.restate.common.VersionH\x07\x88\x01\x01\x12\x41\n\x1blast_applied_schema_version\x18\x0e \x01(\x0b\x32\x17.restate.common.VersionH\x08\x88\x01\x01\x12\x18\n\x10\x65nabled_features\x18\x0f \x03(\t\x12\x1c\n\x0fstorage_version\x18\x10 \x01(\rH\t\x88\x01\x01\x12\x41\n\x17\x64\x65tailed_effective_mode\x18\x11 \x01(\x0e\x32 .restate.cluster.DetailedRunMode\x12\x34\n\rbroken_reason\x18\x12 \x01(\x0e\x32\x1d.restate.cluster.BrokenReason\x12\x10\n\x07problem\x18\xe8\x07 \x01(\t\x12,\n\x08transfer\x18\xe9\x07 \x01(\x0b\x32\x19.restate.cluster.TransferB\x1d\n\x1b_last_observed_leader_epochB\x1c\n\x1a_last_observed_leader_nodeB\x17\n\x15_last_applied_log_lsnB\x19\n\x17_last_record_applied_atB\x0e\n\x0c_durable_lsnB\x12\n\x10_target_tail_lsnB\x18\n\x16_last_archived_log_lsnB!\n\x1f_last_applied_rule_book_versionB\x1e\n\x1c_last_applied_schema_versionB\x12\n\x10_storage_version\"F\n\x08Transfer\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\x12\x16\n\x0ereceived_bytes\x18\x03 \x01(\x04\"3\n\x13ReplicationProperty\x12\x1c\n\x14replication_property\x18\x01 \x01(\t\"\xa2\x01\n\x0f\x42ifrostProvider\x12\x10\n\x08provider\x18\x01 \x01(\t\x12G\n\x14replication_property\x18\x02 \x01(\x0b\x32$.restate.cluster.ReplicationPropertyH\x00\x88\x01\x01\x12\x1b\n\x13target_nodeset_size\x18\x03 \x01(\rB\x17\n\x15_replication_property\"\xce\x01\n\x14\x43lusterConfiguration\x12\x16\n\x0enum_partitions\x18\x01 \x01(\r\x12H\n\x15partition_replication\x18\x02 \x01(\x0b\x32$.restate.cluster.ReplicationPropertyH\x00\x88\x01\x01\x12:\n\x10\x62ifrost_provider\x18\x03 \x01(\x0b\x32 .restate.cluster.BifrostProviderB\x18\n\x16_partition_replication*3\n\x07RunMode\x12\x0e\n\nRM_UNKNOWN\x10\x00\x12\n\n\x06LEADER\x10\x01\x12\x0c\n\x08\x46OLLOWER\x10\x02*p\n\x0f\x44\x65tailedRunMode\x12\x0f\n\x0b\x44RM_UNKNOWN\x10\x00\x12\x11\n\rDRM_CANDIDATE\x10\x01\x12\x10\n\x0c\x44RM_FOLLOWER\x10\x02\x12\x17\n\x13\x44RM_BECOMING_LEADER\x10\x03\x12\x0e\n\nDRM_LEADER\x10\x04*I\n\x0cReplayStatus\x12\x0e\n\nRS_UNKNOWN\x10\x00\x12\x0c\n\x08STARTING\x10\x01\x12\n\n\x06\x41\x43TIVE\x10\x02\x12\x0f\n\x0b\x43\x41TCHING_UP\x10\x03*6\n\x0c\x42rokenReason\x12\x11\n\rBR_NOT_BROKEN\x10\x00\x12\x13\n\x0f\x42R_AHEAD_OF_LOG\x10\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,14 +38,14 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLUSTERSTATE_NODESENTRY']._serialized_options = b'8\001'
   _globals['_ALIVENODE_PARTITIONSENTRY']._loaded_options = None
   _globals['_ALIVENODE_PARTITIONSENTRY']._serialized_options = b'8\001'
-  _globals['_RUNMODE']._serialized_start=2925
-  _globals['_RUNMODE']._serialized_end=2976
-  _globals['_DETAILEDRUNMODE']._serialized_start=2978
-  _globals['_DETAILEDRUNMODE']._serialized_end=3090
-  _globals['_REPLAYSTATUS']._serialized_start=3092
-  _globals['_REPLAYSTATUS']._serialized_end=3165
-  _globals['_BROKENREASON']._serialized_start=3167
-  _globals['_BROKENREASON']._serialized_end=3221
+  _globals['_RUNMODE']._serialized_start=2946
+  _globals['_RUNMODE']._serialized_end=2997
+  _globals['_DETAILEDRUNMODE']._serialized_start=2999
+  _globals['_DETAILEDRUNMODE']._serialized_end=3111
+  _globals['_REPLAYSTATUS']._serialized_start=3113
+  _globals['_REPLAYSTATUS']._serialized_end=3186
+  _globals['_BROKENREASON']._serialized_start=3188
+  _globals['_BROKENREASON']._serialized_end=3242
   _globals['_CLUSTERSTATE']._serialized_start=130
   _globals['_CLUSTERSTATE']._serialized_end=495
   _globals['_CLUSTERSTATE_NODESENTRY']._serialized_start=423
@@ -53,21 +53,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NODESTATE']._serialized_start=497
   _globals['_NODESTATE']._serialized_end=605
   _globals['_ALIVENODE']._serialized_start=608
-  _globals['_ALIVENODE']._serialized_end=1016
-  _globals['_ALIVENODE_PARTITIONSENTRY']._serialized_start=924
-  _globals['_ALIVENODE_PARTITIONSENTRY']._serialized_end=1016
-  _globals['_BROKENLINK']._serialized_start=1018
-  _globals['_BROKENLINK']._serialized_end=1080
-  _globals['_DEADNODE']._serialized_start=1082
-  _globals['_DEADNODE']._serialized_end=1145
-  _globals['_PARTITIONPROCESSORSTATUS']._serialized_start=1148
-  _globals['_PARTITIONPROCESSORSTATUS']._serialized_end=2424
-  _globals['_TRANSFER']._serialized_start=2426
-  _globals['_TRANSFER']._serialized_end=2496
-  _globals['_REPLICATIONPROPERTY']._serialized_start=2498
-  _globals['_REPLICATIONPROPERTY']._serialized_end=2549
-  _globals['_BIFROSTPROVIDER']._serialized_start=2552
-  _globals['_BIFROSTPROVIDER']._serialized_end=2714
-  _globals['_CLUSTERCONFIGURATION']._serialized_start=2717
-  _globals['_CLUSTERCONFIGURATION']._serialized_end=2923
+  _globals['_ALIVENODE']._serialized_end=1037
+  _globals['_ALIVENODE_PARTITIONSENTRY']._serialized_start=945
+  _globals['_ALIVENODE_PARTITIONSENTRY']._serialized_end=1037
+  _globals['_BROKENLINK']._serialized_start=1039
+  _globals['_BROKENLINK']._serialized_end=1101
+  _globals['_DEADNODE']._serialized_start=1103
+  _globals['_DEADNODE']._serialized_end=1166
+  _globals['_PARTITIONPROCESSORSTATUS']._serialized_start=1169
+  _globals['_PARTITIONPROCESSORSTATUS']._serialized_end=2445
+  _globals['_TRANSFER']._serialized_start=2447
+  _globals['_TRANSFER']._serialized_end=2517
+  _globals['_REPLICATIONPROPERTY']._serialized_start=2519
+  _globals['_REPLICATIONPROPERTY']._serialized_end=2570
+  _globals['_BIFROSTPROVIDER']._serialized_start=2573
+  _globals['_BIFROSTPROVIDER']._serialized_end=2735
+  _globals['_CLUSTERCONFIGURATION']._serialized_start=2738
+  _globals['_CLUSTERCONFIGURATION']._serialized_end=2944
 # @@protoc_insertion_point(module_scope)

@@ -82,7 +82,7 @@ class NodeState(_message.Message):
     def __init__(self, alive: _Optional[_Union[AliveNode, _Mapping]] = ..., dead: _Optional[_Union[DeadNode, _Mapping]] = ...) -> None: ...
 
 class AliveNode(_message.Message):
-    __slots__ = ("generational_node_id", "last_heartbeat_at", "partitions", "uptime_s", "disk_is_full", "clock_ahead_ms", "broken_links")
+    __slots__ = ("generational_node_id", "last_heartbeat_at", "partitions", "uptime_s", "disk_is_full", "clock_ahead_ms", "broken_links", "log_damage")
     class PartitionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +97,7 @@ class AliveNode(_message.Message):
     DISK_IS_FULL_FIELD_NUMBER: _ClassVar[int]
     CLOCK_AHEAD_MS_FIELD_NUMBER: _ClassVar[int]
     BROKEN_LINKS_FIELD_NUMBER: _ClassVar[int]
+    LOG_DAMAGE_FIELD_NUMBER: _ClassVar[int]
     generational_node_id: _common_pb2.GenerationalNodeId
     last_heartbeat_at: _timestamp_pb2.Timestamp
     partitions: _containers.MessageMap[int, PartitionProcessorStatus]
@@ -104,7 +105,8 @@ class AliveNode(_message.Message):
     disk_is_full: bool
     clock_ahead_ms: int
     broken_links: _containers.RepeatedCompositeFieldContainer[BrokenLink]
-    def __init__(self, generational_node_id: _Optional[_Union[_common_pb2.GenerationalNodeId, _Mapping]] = ..., last_heartbeat_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., partitions: _Optional[_Mapping[int, PartitionProcessorStatus]] = ..., uptime_s: _Optional[int] = ..., disk_is_full: _Optional[bool] = ..., clock_ahead_ms: _Optional[int] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ...) -> None: ...
+    log_damage: str
+    def __init__(self, generational_node_id: _Optional[_Union[_common_pb2.GenerationalNodeId, _Mapping]] = ..., last_heartbeat_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., partitions: _Optional[_Mapping[int, PartitionProcessorStatus]] = ..., uptime_s: _Optional[int] = ..., disk_is_full: _Optional[bool] = ..., clock_ahead_ms: _Optional[int] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., log_damage: _Optional[str] = ...) -> None: ...
 
 class BrokenLink(_message.Message):
     __slots__ = ("target", "through")

@@ -398,7 +398,7 @@ def test_a_full_disk_is_waited_for() -> None:
             answers[first] = server.send(store(first, 1))
             await asyncio.sleep(server.loop.streams.stream("pauses").choice((0, 0.001)))
         await asyncio.sleep(5)
-        assert server.writer.awaits_space and not server.failures
+        assert server.writer.is_paused and not server.failures
         refused = [
             first
             for first, answer in answers.items()

@@ -61,6 +61,7 @@ class AliveNode:
     """How far its clock is ahead of most others; 0 unless it is wrong."""
     broken_links: tuple[BrokenLink, ...] = ()
     """Those that begin at this node."""
+    log_damage: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,6 +186,7 @@ class ClusterStateCollector:
             answer.uptime_s,
             processors,
             disk_is_full=answer.disk_is_full,
+            log_damage=answer.log_damage,
             clock_ahead_ms=self._liveness.wrong_clocks().get(member.id, 0),
             broken_links=tuple(link for link in links if link.source == member.id),
         )

@@ -72,6 +72,7 @@ def _alive(node: AliveNode, tails: Tails) -> cluster_pb2.AliveNode:
         },
         uptime_s=node.uptime_s,
         disk_is_full=node.disk_is_full,
+        log_damage=node.log_damage,
         clock_ahead_ms=node.clock_ahead_ms,
         broken_links=[
             cluster_pb2.BrokenLink(target=link.target, through=link.through)

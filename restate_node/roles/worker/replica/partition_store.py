@@ -32,7 +32,8 @@ from restate_node.protocol.partition.large_results import (
 from restate_node.protocol.partition.tables import KIND_BYTES, Mutation
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
-from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreOptions
+from restate_node.runtime.ports import Clock, Disk, KeyValueStore, StoreBusy, StoreOptions
+from restate_node.runtime.scrubbing import scrub
 from restate_node.types.data_format import Feature, NewerFormat, objection
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
@@ -242,6 +243,10 @@ class PartitionStore:
         await self.flush()
         await self._store.checkpoint(path)
         return applied
+
+    async def scrub(self, clock: Clock) -> None:
+        """Read all files slowly. Raises StoreDamaged, StoreError."""
+        await scrub(self._store, FAMILY, clock)
 
     async def close(self) -> None:
         """Release the files. Unflushed changes are replayed from the log later."""

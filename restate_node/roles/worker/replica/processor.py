@@ -108,6 +108,7 @@ class ProcessorLife:
         try:
             async with task_group() as group:
                 group.create_task(self._watch_store(caught_up))
+                group.create_task(self._keep_scrubbed())
                 group.create_task(self.replay.run())
                 group.create_task(self.replay.find_target())
                 group.create_task(self.replay.keep_flushed())
@@ -125,6 +126,14 @@ class ProcessorLife:
         damage = await self.store.damage.until(lambda found: found is not None)
         assert damage is not None
         raise damage
+
+    async def _keep_scrubbed(self) -> None:
+        """Read the whole store after each opening, and then at an interval. Raises StoreDamaged."""
+        await self.replay.has_caught_up.wait()
+        while interval_ms := self._context.options.scrub_interval_ms:
+            async with self._context.scrubbing:
+                await self.store.scrub(self._context.clock)
+            await asyncio.sleep(interval_ms / 1000)
 
     def _applied(self, effects: list[Effect]) -> None:
         for effect in effects:

@@ -47,13 +47,14 @@ class Family:
         bytes_max: int,
         reverse: bool,
         keys_only: bool,
+        cached: bool = True,
     ) -> list[tuple[bytes, bytes]]:
         """See `KeyValueStore.scan`."""
         if start >= end or (start, end) == self.exhausted:
             return []
         began_s = 0.0 if reverse else thread_time()
         prefix, first = self.prefix, self.empty.skip(start)
-        iterator = _BoundedIterator(self, prefix + first, prefix + end)
+        iterator = _BoundedIterator(self, prefix + first, prefix + end, cached)
         try:
             rows = _rows(iterator, len(prefix), rows_max, bytes_max, reverse, keys_only)
             if rows and not reverse and not iterator.has_more():
@@ -91,11 +92,13 @@ class _BoundedIterator:
 
     __slots__ = ("_end", "_options", "rows", "start")
 
-    def __init__(self, family: Family, start: bytes, end: bytes) -> None:
+    def __init__(self, family: Family, start: bytes, end: bytes, cached: bool) -> None:
         self.start = start
         self._end = end
         self._options = ReadOptions()
         self._options.set_iterate_upper_bound(end)
+        if not cached:
+            self._options.fill_cache(False)  # pyright: ignore[reportCallIssue] - a wrong stub
         self.rows: RdictIter | None = family.rows.iter(self._options)
 
     def has_more(self) -> bool:

@@ -66,6 +66,13 @@ def note_manifest(directory: Path) -> None:
         beside.replace(directory / SYNCED_MANIFEST)
 
 
+def drop_cache(directory: Path) -> None:
+    """Remove the sorted files from the cache of the operating system, where it allows that."""
+    for table in directory.glob("*.sst") if hasattr(os, "posix_fadvise") else ():
+        with suppress(OSError), table.open("rb") as file:  # a compaction may have deleted it
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def keep_logs(directory: Path) -> list[Path]:
     """Give each write-ahead log a second name, which RocksDB leaves alone. Returns these names."""
     kept: list[Path] = []

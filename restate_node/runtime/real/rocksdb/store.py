@@ -49,6 +49,7 @@ Driven by the loop, except for the commit, `flush`, `compact` and `close`, which
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -69,7 +70,12 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.real.rocksdb.empty_ranges import EmptyRanges
 from restate_node.runtime.real.rocksdb.family import DELETIONS_PER_SWEEP, Family
-from restate_node.runtime.real.rocksdb.files import check_files, keep_logs, note_manifest
+from restate_node.runtime.real.rocksdb.files import (
+    check_files,
+    drop_cache,
+    keep_logs,
+    note_manifest,
+)
 from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
 from restate_node.runtime.real.rocksdb.options import (
     LogReplay,
@@ -87,6 +93,8 @@ FAMILIES_KEY = b"\xff families"
 """Above every prefix: no scan of a family meets it."""
 NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
 """Errors for a full disk, a user's quota, and `ulimit -f`. An operator can raise each limit."""
+UNREADABLE = re.compile(r"While pread .*\.sst: Input/output error")
+"""A bad sector in a sorted file."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
 MARK_AFTER_S = 1.0
 """How long after a sync `SyncedMark` learns of it; syncs in between share one mark."""
@@ -102,7 +110,7 @@ def store_error(error: Exception, doing: str) -> StoreError:
             return StoreBusy(f"{doing}: compaction is behind: retry in a few milliseconds")
         case _ if "lock hold by" in text or "While lock file" in text:
             return StoreLocked(f"{doing}: {text}: stop the other process first")
-        case _ if text.startswith("Corruption"):
+        case _ if text.startswith("Corruption") or UNREADABLE.search(text):
             return StoreDamaged(f"{doing}: {text}")
         case _:
             return StoreError(f"{doing}: {text}")
@@ -232,11 +240,14 @@ class RocksStore:
         bytes_max: int = 4 * 1024 * 1024,
         reverse: bool = False,
         keys_only: bool = False,
+        cached: bool = True,
     ) -> list[tuple[bytes, bytes]]:
         """Rows of `[start, end)`, up to either limit, at least one. Raises StoreError."""
         assert rows_max > 0, rows_max
         try:
-            return self._families[family].scan(start, end, rows_max, bytes_max, reverse, keys_only)
+            return self._families[family].scan(
+                start, end, rows_max, bytes_max, reverse, keys_only, cached
+            )
         except Exception as error:
             raise self._error(error, "scan") from error
 
@@ -327,16 +338,20 @@ class RocksStore:
         """Write the memtables of all families to sorted files. Cancellation leaves it running."""
         await self._in_thread(self._flush_families)
 
+    async def drop_cache(self) -> None:
+        """Make the operating system read the sorted files from the disk again."""
+        await self._in_thread(lambda: drop_cache(self._path))
+
     async def compact(self) -> None:
         """Merge all files of all families. Cancellation leaves it running."""
         await self._in_thread(self._compact_families)
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Merge the files that overlap the range. Cancellation leaves it running."""
-        home = self._families[family]
 
         def work() -> None:
             try:
+                home = self._families[family]
                 home.rows.compact_range(home.prefix + start, home.prefix + end)
             except Exception as error:
                 raise self._error(error, "compact") from error
@@ -361,7 +376,8 @@ class RocksStore:
 
     async def reopen(self) -> None:
         """Close, and open what the files hold; blocks. Raises StoreError, and is closed then."""
-        await self.close()
+        with suppress(StoreError):  # It is closed all the same, and `lost_writes` shows any loss.
+            await self.close()
         self._group_commit = self._begin()
         self._closing = self._marking = self._unlogged = None
 

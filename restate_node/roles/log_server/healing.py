@@ -1,0 +1,83 @@
+"""Finds and repairs damage of the log store, while the log server works.
+
+    any read, or the scrubber ─▶ `damage` ─┬─ bad files ─▶ `rewrite`: they become damaged rows
+                                           └─ damaged rows ─▶ `row_repair` from other log servers
+
+With two copies, damage that no read has met and one lost disk would lose a record. So the scrubber
+reads the whole store after each start, at an interval, and after each repair. The files of a
+replaced store are deleted when a whole pass finds no damage.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import structlog
+
+from restate_node.roles.log_server.damage import Unrepaired
+from restate_node.roles.log_server.log_store import CorruptStore, LogStore
+from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
+from restate_node.roles.log_server.row_repair import RowRepair
+from restate_node.roles.log_server.writer import Writer
+from restate_node.runtime.ports import Clock, Disk, StoreError
+from restate_node.runtime.waiters import wait_at_most
+
+logger = structlog.get_logger(__name__)
+
+PASS_PAUSE_S: Final = 1.0
+ROUND_PAUSE_S: Final = 0.25
+ROUND_PAUSE_S_MAX: Final = 30.0
+
+
+async def keep_scrubbed(store: LogStore, disk: Disk, clock: Clock, interval_ms: int) -> None:
+    """Scrub until cancelled. With an interval of 0, scrub only after damage."""
+    changes = store.damage.changes
+    if not interval_ms:
+        await changes.changed(0)
+    while True:
+        await changes.until(lambda _: store.damage.files is None)
+        revision = changes.revision
+        try:
+            await store.scrub(clock)
+            if not store.damage and changes.revision == revision and disk.exists(DAMAGED):
+                await disk.discard(DAMAGED)
+        except StoreError as error:
+            logger.info("log store not scrubbed to its end", reason=str(error))
+        changed = changes.changed(revision)
+        await (wait_at_most(interval_ms / 1000, changed) if interval_ms else changed)
+        await asyncio.sleep(PASS_PAUSE_S)
+
+
+async def keep_repaired(
+    store: LogStore, writer: Writer, disk: Disk, new_round: Callable[[], RowRepair]
+) -> None:
+    """Repair damage until cancelled. What remains after a round is tried again, after a pause."""
+    damage, pause_s = store.damage, ROUND_PAUSE_S
+    while True:
+        await damage.changes.until(lambda _: bool(damage))
+        obstacle = None
+        if damage.files is not None:
+            obstacle = await _obstacle_of(rewrite(store, writer, disk))
+        repair = new_round()
+        for key in sorted(damage.rows):
+            found = await _obstacle_of(repair.restore(key))
+            obstacle = obstacle or found
+            await asyncio.sleep(0)
+        damage.note_repair(obstacle)
+        pause_s = ROUND_PAUSE_S if obstacle is None else min(2 * pause_s, ROUND_PAUSE_S_MAX)
+        if damage.files is None:  # New damage of files may stop the writer, so it ends the pause.
+            await wait_at_most(pause_s, damage.changes.until(lambda _: damage.files is not None))
+        else:
+            await asyncio.sleep(pause_s)
+
+
+async def _obstacle_of(repair: Awaitable[None]) -> Unrepaired | None:
+    try:
+        await repair
+    except Unrepaired as obstacle:
+        return obstacle
+    except (StoreError, CorruptStore) as error:
+        return Unrepaired(f"the repair has failed ({error}): check the disk")
+    return None

@@ -1,0 +1,120 @@
+"""Replaces a log store that has damaged files with a copy of all that can be read.
+
+    pause the writer ─▶ copy to log-store-new ─▶ close ─▶ log-store-new       to log-store-complete
+                                                          log-store           to log-store-damaged
+                        the writer opens it again ◀────── log-store-complete  to log-store
+
+RocksDB cannot drop a bad block, and stops all writes when a compaction meets one. So writing the
+records again would not be enough. The copy has damaged rows instead of bad blocks (`salvage`).
+
+During the copy the server answers reads, and asks sequencers to retry, as with a full disk. After a
+crash between the renames, `LogStore.open` does the last one.
+
+Seals and trim points have no copies on other servers. If they are damaged, the store stays as it
+is, and an operator has to treat it as lost.
+
+Driven by `healing`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from restate_node.cluster import store_generations
+from restate_node.roles.log_server.damage import Unrepaired
+from restate_node.roles.log_server.log_store import (
+    COMPLETE_COPY,
+    DATA,
+    DIRECTORY,
+    METADATA,
+    REPLACE_ADVICE,
+    STORE_OPTIONS,
+    CorruptStore,
+    LogStore,
+    Rows,
+)
+from restate_node.roles.log_server.salvage import Salvage
+from restate_node.roles.log_server.writer import BUSY_PAUSE_S, Writer
+from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreDamaged, StoreError
+
+NEW_COPY: Final = f"{DIRECTORY}-new"
+DAMAGED: Final = f"{DIRECTORY}-damaged"
+
+
+async def rewrite(store: LogStore, writer: Writer, disk: Disk) -> None:
+    """Raises Unrepaired, StoreError. The old store is then still in use, unless a rename failed."""
+    try:
+        for _ in store.metadata_pages():
+            await asyncio.sleep(0)
+        await disk.discard(NEW_COPY)
+        _check_space(disk)
+        async with store.writing_directly:
+            await _replace(store, writer, disk)
+    except (StoreDamaged, CorruptStore) as error:
+        raise Unrepaired(f"its seals are damaged ({error}): {REPLACE_ADVICE}") from None
+    finally:
+        await disk.discard(NEW_COPY)
+
+
+async def _replace(store: LogStore, writer: Writer, disk: Disk) -> None:
+    async with writer.paused():
+        await _copy(store, disk)
+        with suppress(StoreError):  # It is closed all the same, and the copy is durable.
+            await store.store.close()
+        _swap(disk, writer)
+        store.damage.note_new_files()
+    await writer.resumed()
+
+
+def _check_space(disk: Disk) -> None:
+    size_bytes = sum(file.size_bytes for file in disk.list_files(DIRECTORY))
+    if disk.space().free_bytes < size_bytes:
+        raise Unrepaired(f"the repair copies the directory {DIRECTORY}: free space for that")
+
+
+async def _copy(store: LogStore, disk: Disk) -> None:
+    copy = disk.open_store(NEW_COPY, STORE_OPTIONS)
+    try:
+        for family, rows in _pages(store):
+            await _write(copy, family, rows)
+        await copy.flush()
+    finally:
+        await copy.close()
+    if (generation := disk.read_file(f"{DIRECTORY}/{store_generations.FILE}")) is not None:
+        disk.write_file(f"{NEW_COPY}/{store_generations.FILE}", generation)
+
+
+def _pages(store: LogStore) -> Iterator[tuple[str, Rows]]:
+    for rows, trim_points in store.metadata_pages():
+        yield METADATA, rows
+        for loglet, trim_point in trim_points.items():
+            for page in Salvage(store.store, loglet, trim_point).pages():
+                for key, value in page:
+                    store.sound_run(key, value)  # reports the damaged ones
+                yield DATA, page
+
+
+async def _write(copy: KeyValueStore, family: str, rows: Rows) -> None:
+    await asyncio.sleep(0)
+    while rows:
+        batch = copy.batch()
+        for key, value in rows:
+            batch.put(family, key, value)
+        with suppress(StoreBusy):
+            copy.write(batch)
+            return
+        await asyncio.sleep(BUSY_PAUSE_S)
+
+
+def _swap(disk: Disk, writer: Writer) -> None:
+    """Of several damaged stores in a row, the first one is kept. Raises StoreError."""
+    try:
+        disk.rename(NEW_COPY, COMPLETE_COPY)
+        disk.rename(DIRECTORY, NEW_COPY if disk.exists(DAMAGED) else DAMAGED)
+        disk.rename(COMPLETE_COPY, DIRECTORY)
+    except StoreError as error:
+        writer.fail(error)  # It is unknown which store the next start takes, so neither may change.
+        raise

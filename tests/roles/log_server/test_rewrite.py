@@ -1,0 +1,100 @@
+"""A log store in RocksDB with bad blocks is replaced by a copy that keeps all other rows."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from restate_node.protocol.log.loglet_store import PersistedLoglet
+from restate_node.roles.log_server.log_store import (
+    DATA,
+    DIRECTORY,
+    LogStore,
+    Put,
+    persisted_row,
+    position_of,
+    run_row,
+)
+from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
+from restate_node.roles.log_server.writer import Writer
+from restate_node.runtime.ports import StoreDamaged, StoreError
+from restate_node.runtime.real.clock import RealClock
+from restate_node.runtime.real.disk import RealDisk
+from restate_node.types.messages.log import StoredRun
+
+LOGLETS = (1, 2, 3)
+RUNS_PER_FILE = 20
+
+
+def runs(file: int) -> list[Put]:
+    """Each file has runs of all loglets, with three records each."""
+    numbers = range(file * RUNS_PER_FILE, (file + 1) * RUNS_PER_FILE)
+    return [
+        run_row(loglet, StoredRun(1 + 3 * number, 3, bytes([loglet, number]) * 400), 1)
+        for loglet in LOGLETS
+        for number in numbers
+    ]
+
+
+async def write(writer: Writer, rows: list[Put]) -> None:
+    outcome = asyncio.Queue[bool]()
+    writer.stage(rows, outcome.put_nowait)
+    assert await outcome.get()
+
+
+async def with_bad_block(directory: Path, rows: list[list[Put]], near: bytes) -> RealDisk:
+    """A file for each list of rows. A byte flips in the row with that value."""
+    disk = RealDisk(directory)
+    store = LogStore.open(disk)
+    for some in ([persisted_row(loglet, PersistedLoglet()) for loglet in LOGLETS], *rows):
+        batch = store.store.batch()
+        for row in some:
+            batch.put(row.family, row.key, row.value)
+        store.store.write(batch)
+        await store.store.flush()
+    await store.store.close()
+    flip(directory, near)
+    return RealDisk(directory)
+
+
+def flip(directory: Path, value: bytes) -> None:
+    [table] = [path for path in directory.rglob("*.sst") if value in path.read_bytes()]
+    table.write_bytes(table.read_bytes().replace(value, b"?" + value[1:]))
+
+
+@pytest.mark.parametrize("victim", [8, RUNS_PER_FILE - 1, RUNS_PER_FILE])
+@pytest.mark.parametrize("finder", ["scrubber", "compaction"])
+def test_only_the_rows_of_a_bad_block_are_lost(tmp_path: Path, finder: str, victim: int) -> None:
+    """Goal: newer files keep their rows, damaged rows stand for all lost ones, and writes go on.
+    Method: the bad block is within a loglet, or between two.
+    """
+    files = [runs(0), runs(1), runs(2)]
+
+    async def scenario() -> None:
+        disk = await with_bad_block(tmp_path, files[:2], files[0][victim].value)
+        store, failures = LogStore.open(disk), list[StoreError]()
+        writer = Writer(store.store, failures.append, store.damage.note_files)
+        running = asyncio.create_task(writer.run())
+        with suppress(StoreDamaged):
+            await (store.scrub(RealClock()) if finder == "scrubber" else store.store.compact())
+        writing = asyncio.create_task(write(writer, files[2]))
+        await store.damage.changes.until(lambda _: store.damage.files is not None)
+        await rewrite(store, writer, disk)
+        await writing
+        await store.store.compact()
+        kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))
+        lost = [row.key for rows in files for row in rows if kept.get(row.key) != row.value]
+        assert files[0][victim].key in lost and len(lost) <= 6
+        assert store.damage.rows >= {key for key, value in kept.items() if not value}
+        for key in lost:
+            before = max(other for other in kept if other <= key)
+            assert before in store.damage.rows and position_of(before)[0] == position_of(key)[0]
+        assert not failures and store.damage.files is None
+        running.cancel()
+        await store.store.close()
+
+    asyncio.run(asyncio.wait_for(scenario(), 30))
+    assert {path.name for path in tmp_path.iterdir()} == {DIRECTORY, DAMAGED}
