@@ -5,7 +5,7 @@ that was away meanwhile it forms a majority that never saw them. So each start l
 in three places, in this order:
 
     1. in each store        log-store/GENERATION, replicated-metadata-server/GENERATION
-    2. beside the stores    GENERATION, db/GENERATION
+    2. beside the stores    GENERATION
     3. in the cluster       `Node.stores_generation` of the nodes configuration
 
 A store is *behind* if its number is lower than one of 2 or 3. That never happens by a crash,
@@ -30,7 +30,6 @@ from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Disk
 
 FILE: Final = "GENERATION"
-_PARTITIONS: Final = "db"
 
 
 class StoreGenerations:
@@ -40,7 +39,7 @@ class StoreGenerations:
         """Read the generations on the disk. Raises StoreError."""
         self._disk = disk
         self._stores: dict[str, int] = {}
-        self._required = max(self._read(FILE), self._read(f"{_PARTITIONS}/{FILE}"))
+        self._required = self._read(FILE)
 
     def learn(self, generation: int) -> None:
         """The cluster knows that all stores of this node have seen this generation."""
@@ -75,8 +74,6 @@ class StoreGenerations:
                 await self.record(store, generation)
         self.learn(generation)
         await self._write(FILE, self._required)
-        if self._disk.exists(_PARTITIONS):
-            await self._write(f"{_PARTITIONS}/{FILE}", self._required)
 
     def _of(self, store: str) -> int:
         if store not in self._stores:
