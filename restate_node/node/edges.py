@@ -46,6 +46,7 @@ from restate_node.roles.metadata_server.control_plane import (
     MetadataServerHandlers,
 )
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
+from restate_node.roles.worker.comparison.control_plane import IntegritySvc
 from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.ports import Disk
@@ -76,6 +77,7 @@ from restate_node.wire.pb.methods import (
     OperatorSvc,
     SchedulesSvc,
 )
+from restate_node.wire.pb.methods import IntegritySvc as IntegrityMethods
 from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
 
 Handlers = TypeVar("Handlers")
@@ -88,8 +90,10 @@ TIMEOUTS_MS: Final[Mapping[object, int]] = {
     OperatorSvc.ListSnapshots: LONG_TIMEOUT_MS,
     # Longer than the limit of a query, so that the client gets the error of the query.
     ClusterCtrlSvc.Query: 90_000,
-    # For one snapshot. The client sees the progress, and can disconnect.
+    # For one snapshot or partition. The client sees the progress, and can disconnect.
     OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
+    IntegrityMethods.VerifyPartition: 24 * 60 * 60 * 1000,
+    IntegrityMethods.RebuildReplica: 24 * 60 * 60 * 1000,
 }
 
 
@@ -138,6 +142,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
     if node.has_role(Role.WORKER):
         rows += _late(OperatorSvc, SnapshotsSvc, lambda: _snapshots(node))
+        rows += _late(IntegrityMethods, IntegritySvc, lambda: _integrity(node))
     if node.has_role(Role.LOG_SERVER):
         rows += _late(
             LogServerMethods, LogServerSvc, lambda: LogServerSvc(_log_server(node).server)
@@ -277,6 +282,12 @@ def _snapshots(node: Node) -> SnapshotsSvc:
     worker = _running(node).worker
     assert worker is not None, "only a worker serves this"
     return SnapshotsSvc(worker.snapshots, node.tasks)
+
+
+def _integrity(node: Node) -> IntegritySvc:
+    worker = _running(node).worker
+    assert worker is not None, "only a worker serves this"
+    return IntegritySvc(worker.partitions.processor, node.tasks)
 
 
 def _schedules(node: Node) -> ScheduleService:

@@ -35,6 +35,8 @@ class Ports:
     """Starts ingress processes. None: the node has one process."""
     start_query_process: Callable[[], Coprocess] | None = None
     """None: this machine cannot run the SQL engine."""
+    start_hash_process: Callable[[], Coprocess] | None = None
+    """None: no other process can read this disk."""
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

@@ -27,6 +27,7 @@ from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
 from restate_node.node.edges import grpc_handlers, node_ctl, pages
+from restate_node.node.hash_child import DIRECTORY_VARIABLE, HASH_PROGRAM
 from restate_node.node.http_ports import admin_server, main_ingress_server
 from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.marker import MarkerError
@@ -163,6 +164,7 @@ def _build(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> No
         open_tracer(options),
         _processes(options, data_plane, plan),
         partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES),
+        partial(RealCoprocess, HASH_PROGRAM, {DIRECTORY_VARIABLE: str(directory.absolute())}),
     )
     return Node(options, ports, str(directory))
 

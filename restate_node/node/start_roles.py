@@ -165,6 +165,7 @@ def start_worker(
         ),
         fabric=node.fabric,
         services=services_of(node, calls),
+        start_hash_process=node.ports.start_hash_process,
         cluster_format=node.cluster_format,
         record_limit=node.record_limit,
         disk_is_full=lambda: not node.disk_watch.has_room,

@@ -2,7 +2,8 @@
 
 A source must have caught up with the log: that shows that its store belongs to this log, and that
 the log still has the records that follow it. Followers come first, because a transfer takes
-processor time, and leaders serve calls.
+processor time, and leaders serve calls. While replicas differ, any of them may be the wrong one, so
+only an operator can make one a source.
 
 Driven by `roles.worker.snapshots.peers`.
 """
@@ -20,16 +21,23 @@ WORTH_A_TRANSFER: Final = Lsn(1000)
 """A new replica reads a shorter log from its beginning, unless that was trimmed."""
 
 
-def is_sound(status: ProcessorStatus) -> bool:
-    """Whether others may copy the store of this replica."""
-    return status.replay_status is ReplayStatus.ACTIVE and status.problem is None
+def is_sound(status: ProcessorStatus, *, is_chosen: bool = False) -> bool:
+    """Whether others may copy the store of this replica. `is_chosen`: an operator has named it."""
+    is_trusted = is_chosen or status.differs_at_lsn is None
+    return status.replay_status is ReplayStatus.ACTIVE and status.problem is None and is_trusted
 
 
-def sources(replicas: Mapping[PlainNodeId, ProcessorStatus], at_least: Lsn) -> list[PlainNodeId]:
-    """The replicas that have applied that LSN, the best first."""
+def sources(
+    replicas: Mapping[PlainNodeId, ProcessorStatus],
+    at_least: Lsn,
+    chosen: PlainNodeId | None = None,
+) -> list[PlainNodeId]:
+    """The replicas that have applied that LSN, the best first. With `chosen`, at most that one."""
     found = {
         node: status.effective_mode is RunMode.LEADER
         for node, status in replicas.items()
-        if is_sound(status) and (status.applied_lsn or 0) >= at_least
+        if chosen in (None, node)
+        and is_sound(status, is_chosen=node == chosen)
+        and (status.applied_lsn or 0) >= at_least
     }
     return sorted(found, key=lambda node: (found[node], node))

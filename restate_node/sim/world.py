@@ -43,7 +43,7 @@ from restate_node.sim.formation import SHARED_NAME, Formation, name_service, pla
 from restate_node.sim.history.events import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.bucket_watch import BucketWatch
-from restate_node.sim.scenario import DESTINATION, PLAIN, Scenario
+from restate_node.sim.scenario import DESTINATION, PLAIN, Losses, Scenario
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -52,6 +52,8 @@ from restate_node.types.options.worker import WorkerOptions
 RESTART_SECONDS: Final = 0.5
 CHILD_START_SECONDS: Final = 0.2
 CLOCK_SKEW_MS_MAX: Final = 200
+CHECK_INTERVAL_MS: Final = 6_000
+"""Nodes scrub their stores and compare their replicas several times in a run."""
 PORT: Final = 5122
 LOG_STORE: Final = log_store.DIRECTORY
 RECORDS: Final = log_store.DATA
@@ -407,6 +409,7 @@ def node_options(host: str, world: WorldOptions) -> NodeOptions:
         default_num_partitions=world.partitions,
         default_replication=ReplicationProperty.of_nodes(world.first_replication),
         metadata_client=replace(plain.metadata_client, addresses=addresses),
+        log_server=replace(plain.log_server, scrub_interval_ms=CHECK_INTERVAL_MS),
         worker=_worker_options(plain.worker, world.scenario),
     )
 
@@ -430,4 +433,7 @@ def _worker_options(plain: WorkerOptions, scenario: Scenario) -> WorkerOptions:
         durability_mode=scenario.durability,
         trim_delay_interval_ms=scenario.trim_delay_ms,
         snapshots=snapshots,
+        scrub_interval_ms=CHECK_INTERVAL_MS,
+        # Replicas that have applied lost records do differ. Otherwise that is an ERROR.
+        verify_interval_ms=0 if scenario.losses is Losses.BEYOND else CHECK_INTERVAL_MS,
     )

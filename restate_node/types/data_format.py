@@ -41,6 +41,7 @@ class Feature(Enum):
     TRACES = Format.SECOND, "the place of an invocation in a trace"
     SCHEDULE_UPDATES = Format.THIRD, "changes of a schedule in place (`schedules.Update`)"
     DAILY_RATES = Format.THIRD, "rates per day (`types.execution.rules.Period`)"
+    COMPARISONS = Format.THIRD, "replicas compare their rows (`messages.comparisons`)"
     CHECKPOINTS = Format.THIRD, "replicas get stores from peers (`messages.checkpoints`)"
     MOVED_SEGMENTS = Format.THIRD, "ended segments change their nodesets (`log.segment_moves`)"
     DETOURS = Format.THIRD, "probes of links, and calls through a third node (`fabric.relay`)"

@@ -173,6 +173,11 @@ PROCESSOR_STOPS: Final = _PARTITIONS.counter(
     "Stops of partition processors. The type is `ordered` or `failed`.",
     "type",
 )
+REPLICAS_DIFFER: Final = _PARTITIONS.gauge(
+    "restate_partition_replicas_differ",
+    "Whether the last comparison found that the replicas differ.",
+    "partition",
+)
 APPLIED_LSN: Final = _PARTITIONS.gauge(
     "restate_partition_applied_lsn", "Last applied record.", "partition"
 )

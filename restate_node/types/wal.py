@@ -125,6 +125,20 @@ class UpdateDurability(Whole, frozen=True, tag="update-partition-durability"):
     unix_ms: int
 
 
+class CompareRows(Whole, frozen=True, tag="compare-rows"):
+    """Each replica keeps a copy of its rows after this record, for the leader to compare."""
+
+    since = Feature.COMPARISONS.since
+
+
+class NoteComparison(Whole, frozen=True, tag="note-comparison"):
+    """Whether the replicas had the same rows at that LSN."""
+
+    since = Feature.COMPARISONS.since
+    lsn: Lsn
+    is_equal: bool
+
+
 # ---------------------------------------------------------------- invocations
 
 
@@ -389,6 +403,8 @@ Command: TypeAlias = (
     | PatchState
     | PatchStateInTurn
     | UpdateDurability
+    | CompareRows
+    | NoteComparison
     | Invoke
     | KeepPiece
     | Ingest

@@ -19,6 +19,7 @@ from restate_node.types import metadata
 from restate_node.types.execution import rules, schedules
 from restate_node.types.messages import (
     checkpoints,
+    comparisons,
     fabric,
     forming,
     gossip,
@@ -117,6 +118,8 @@ METHODS: tuple[Method, ...] = (
     _row(74, checkpoints.OpenCheckpoint, checkpoints.CheckpointOpened, Swimlane.TRANSFER),
     _row(75, checkpoints.ReadCheckpoint, checkpoints.CheckpointPiece, Swimlane.TRANSFER),
     _row(76, checkpoints.CloseCheckpoint, None, Swimlane.TRANSFER),
+    _row(77, comparisons.HashRows, comparisons.Hashing, Swimlane.READ),
+    _row(78, comparisons.EndComparison, None, Swimlane.READ),
     _row(90, invocations.SubmitInvocation, invocations.Submitted, Swimlane.INGRESS),
     _row(91, invocations.AttachInvocation, invocations.Attached, Swimlane.INGRESS),
     _row(92, invocations.NotifyInvocation, processors.Proposed, Swimlane.INGRESS),

@@ -72,7 +72,8 @@ def spoil(world: NodeWorld, name: str, how: str, chosen: slice) -> None:
         if how == "block":
             image.bad_blocks.add((DATA, key))
         else:
-            image.families[DATA].put(key, image.families[DATA].get(key)[:-1] + b"?")
+            row = image.families[DATA].get(key)
+            image.families[DATA].put(key, row[:-1] + bytes([row[-1] ^ 1]))
 
 
 def damage(world: NodeWorld, name: str) -> LogDamage:

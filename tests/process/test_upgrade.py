@@ -52,5 +52,8 @@ def test_a_cluster_is_upgraded_under_load(
             load.wait_for_calls(50)
         load.stop()
         assert load.counted() == load.called
+        if not back:  # The replicas have rows that different releases wrote for the same records.
+            eventually(lambda: nodes[0].ctl("partitions", "verify").code == 0, 60, "equal", nodes)
+            assert nodes[0].ctl_json("status")["differing_partitions"] == []
     finally:
         end(nodes)

@@ -17,7 +17,7 @@ from restate_node.ctl.commands.nodes import (
     title,
     unprovisioned_report,
 )
-from restate_node.ctl.commands.partitions import transfer_text
+from restate_node.ctl.commands.partitions import processors, transfer_text
 from restate_node.ctl.errors import CtlError, NotProvisioned
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
 from restate_node.ctl.output.times import compact
@@ -59,7 +59,8 @@ async def status(
     JSON:
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
        "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}], "stuck_replicas",
-       "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles", "log_damage"}]};
+       "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles", "log_damage"}],
+       "differing_partitions"};
       with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command
     """
     try:
@@ -103,12 +104,23 @@ def status_report(
         rows.append(_row(node, known, counts, metadata.get(node.id, "")))
         documents.append(_document(node, known, counts, metadata.get(node.id)))
         troubles += _troubles(plain_text(node.id), known.alive)
+    differing = _differing_partitions(state)
+    troubles += [
+        f"The replicas of partition {partition} differ, so it takes no snapshots and keeps its "
+        f"log: see `restatectl partitions verify {partition}`"
+        for partition in differing
+    ]
     document: Json = {
         "nodes_config_version": configuration.version,
         "logs_version": logs.version,
         "nodes": documents,
+        "differing_partitions": differing,
     }
     return Report(document, (title(configuration), Table(COLUMNS, tuple(rows)), *notes(troubles)))
+
+
+def _differing_partitions(state: ClusterState) -> list[int]:
+    return sorted({one.partition for one in processors(state) if one.status.differs_at_lsn})
 
 
 def _troubles(node: str, state: AliveNode) -> Iterator[str]:

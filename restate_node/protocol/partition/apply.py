@@ -7,7 +7,7 @@
                       └▶ effects
 
 Deterministic: the result depends only on the record and the tables, not on a clock, random numbers
-or the order of a set. All replicas rely on that: they share the log and never compare their tables.
+or the order of a set. All replicas rely on that: they share only the log.
 
 Driven by the partition processor, which writes all mutations of a batch at once (P3).
 """
@@ -20,6 +20,7 @@ from restate_node.protocol.dedup import is_new, number_of, producer_of
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands import (
     announce_leader,
+    comparisons,
     flow,
     ingest,
     invoke,
@@ -43,6 +44,7 @@ from restate_node.types.partitions import Partition
 
 _COMMANDS: Final = {
     **announce_leader.COMMANDS,
+    **comparisons.COMMANDS,
     **flow.COMMANDS,
     **ingest.COMMANDS,
     **invoke.COMMANDS,

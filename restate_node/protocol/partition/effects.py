@@ -50,6 +50,10 @@ class DurabilityAdvanced(msgspec.Struct, frozen=True, gc=False):
     unix_ms: int
 
 
+class ComparisonReached(msgspec.Struct, frozen=True, gc=False):
+    """The replica must copy its rows before it applies the next record."""
+
+
 # ---------------------------------------------------------------- invocations
 
 
@@ -159,6 +163,7 @@ RareEffect: TypeAlias = (
     | StatePatched
     | PatchRejected
     | DurabilityAdvanced
+    | ComparisonReached
     | ArgumentMissing
     | StopRun
     | RunAgainNow

@@ -7,6 +7,7 @@
     fs | partition u64 | 7                 who leads                     LeaderRecord (msgpack)
     fs | partition u64 | 8                 durable point                 LSN u64 | unix ms u64
     fs | partition u64 | 9                 format of the rows, if not 1  u64
+    fs | partition u64 | 10                last comparison of replicas   LastComparison (msgpack)
     fs | partition u64 | 20                number of large values        u64
     fs | partition u64 | 0                 next number in an inbox       u64
     fs | partition u64 | 1                 next number of the outbox     u64
@@ -43,8 +44,8 @@ Outside of scopes, the hash of a key is its partition key. In a scope, `key` con
 and the scope. So one seek finds the objects with a given key in all scopes of a partition.
 
 These rows are the whole state of a partition: replicas that have applied the same records have the
-same rows. Only rows that begin with `x` belong to one replica, and describe how it stores the
-others.
+same rows, although releases encode some differently (`comparison.canonical_rows`). Only rows that
+begin with `x` belong to one replica, and describe how it stores the others.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ _APPLIED_LSN: Final = 2
 _LEADER: Final = 7
 _DURABILITY: Final = 8
 _FORMAT: Final = 9
+_COMPARISON: Final = 10
 _LARGE_VALUES: Final = 20
 _SELF, _PARTITION, _INGRESS = b"\x00", b"\x01", b"\x02"
 
@@ -226,6 +228,28 @@ def read_durable_point(tables: TableReader, partition: PartitionId) -> DurablePo
 def write_durable_point(partition: PartitionId, point: DurablePoint) -> Mutation:
     """Remember a point."""
     return Mutation(_machine_key(partition, _DURABILITY), _U64_PAIR.pack(point.lsn, point.unix_ms))
+
+
+class LastComparison(msgspec.Struct, frozen=True, array_like=True):
+    """The newest comparison of the replicas that had a result."""
+
+    lsn: Lsn
+    unix_ms: int
+    is_equal: bool
+
+
+def read_comparison(tables: TableReader, partition: PartitionId) -> LastComparison | None:
+    """None if the replicas were never compared."""
+    raw = tables.get(_machine_key(partition, _COMPARISON))
+    try:
+        return None if raw is None else msgspec.msgpack.decode(raw, type=LastComparison)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"partition {partition}: malformed comparison: {error}") from None
+
+
+def write_comparison(partition: PartitionId, comparison: LastComparison) -> Mutation:
+    """Remember a result."""
+    return Mutation(_machine_key(partition, _COMPARISON), _encoder.encode(comparison))
 
 
 def read_format(tables: TableReader, partition: PartitionId) -> int:

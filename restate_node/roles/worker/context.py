@@ -13,12 +13,14 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
+from restate_node.roles.worker.comparison.hashing import Hasher
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.drain_pace import DrainPace
 from restate_node.roles.worker.replica.log import Log
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.turn_budget import TurnBudget
 from restate_node.runtime.ports import Clock, Disk
+from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import (
     GenerationalNodeId,
@@ -86,12 +88,16 @@ class WorkerContext:
     """For the state of the node, which its worker reports."""
     fabric: Fabric | None = None
     """None: replicas get no stores from their peers."""
+    start_hash_process: Callable[[], Coprocess] | None = None
+    """None: rows are hashed on the event loop, in steps."""
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor opens its store."""
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor completes the index of its store."""
     scrubbing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor reads its whole store."""
+    comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while a leader compares its replicas."""
     drain_pace: DrainPace = field(default_factory=DrainPace)
     turn_budget: TurnBudget = field(default_factory=TurnBudget)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))
@@ -99,6 +105,8 @@ class WorkerContext:
     downloading: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(DOWNLOADS_MAX))
     """Held while a processor downloads a snapshot."""
     rules: RuleStore = field(init=False)
+    hasher: Hasher = field(init=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "rules", RuleStore(self.metadata))
+        object.__setattr__(self, "hasher", Hasher(self.disk, self.start_hash_process))

@@ -5,6 +5,7 @@
     ingress, admin ─ `leader.requests.HANDLERS` ─▶ the partition's leader
     admin ─ CreateSnapshot ─▶ the partition's processor
     another replica ─ OpenCheckpoint ─▶ a copy of the store (`snapshots.offers`)
+    a leader ─ HashRows ─▶ a copy of the rows (`comparison.copies`)
     controller ─ GetNodeState ─▶ the status of each
 
 A node runs the partitions whose current or next replica set names it. It learns of them from the
@@ -49,6 +50,8 @@ from restate_node.types import metrics
 from restate_node.types.backoff import jittered
 from restate_node.types.execution.rules import RulesSynced, SyncRules
 from restate_node.types.ids import GenerationalNodeId, PartitionId
+from restate_node.types.messages.checkpoints import OpenCheckpoint
+from restate_node.types.messages.comparisons import EndComparison, Hashing, HashRows
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.invocations import (
     Bounds,
@@ -122,9 +125,9 @@ class PartitionManager:
         self._router.serve(ReadBounds, self._serve_read_bounds)
         for kind in HANDLERS:
             self._router.on(kind, self._on_request_to_leader)
-        Offers(self._context, lambda number: self._processor(number).sound_store()).serve(
-            self._router
-        )
+        self._router.serve(HashRows, self._serve_hash_rows)
+        self._router.on(EndComparison, self._on_end_comparison)
+        Offers(self._context, self._offered_store).serve(self._router)
         remove_leftovers(self._context.disk)
         measured = PartitionMetrics(self._context, self._processors)
         self._context.services.meters.samplers.append(measured.sample)
@@ -133,6 +136,7 @@ class PartitionManager:
         tasks.spawn(TaskKind.WORKER, "partition table of the worker", self._follow_table())
         tasks.spawn(TaskKind.WORKER, "activation of the worker", self._activate())
         tasks.spawn(TaskKind.WORKER, "rule book of the worker", poll(self._context.rules))
+        tasks.spawn(TaskKind.BACKGROUND, "hash process", self._context.hasher.run())
         if self._context.neighbours is not None:
             trimmer = LogTrimmer(self._context, self._context.neighbours, self._led)
             tasks.spawn(TaskKind.WORKER, "log trimmer", trimmer.run())
@@ -148,6 +152,14 @@ class PartitionManager:
         """The stores that are open now, for reading within this turn of the loop."""
         stores = {number: running.processor.store for number, running in self._running.items()}
         return {number: store for number, store in stores.items() if store is not None}
+
+    def processor(self, number: PartitionId) -> PartitionProcessor:
+        """The processor of a partition. Raises RpcFailure."""
+        running = self._running.get(number)
+        if running is None:
+            text = f"partition {number} does not run on this node"
+            raise RpcFailure(RpcCode.NOT_READY, text)
+        return running.processor
 
     def _processors(self) -> Mapping[PartitionId, PartitionProcessor]:
         return {number: running.processor for number, running in self._running.items()}
@@ -183,7 +195,7 @@ class PartitionManager:
         reply(NodeState(self._context.me, uptime_s, self.statuses(), is_full, damage))
 
     def _on_request_to_leader(self, _: Peer, request: Any, reply: Reply) -> None:
-        requests = self._processor(request.partition).work.requests
+        requests = self.processor(request.partition).work.requests
         try:
             HANDLERS[request.__class__](requests, request, reply)
         except StoreDamaged as error:
@@ -191,10 +203,20 @@ class PartitionManager:
             raise RpcFailure(RpcCode.CONNECTION_LOST, str(error)) from None
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
-        return await self._processor(request.partition).create_snapshot(request)
+        return await self.processor(request.partition).create_snapshot(request)
+
+    def _offered_store(self, request: OpenCheckpoint) -> PartitionStore:
+        return self.processor(request.partition).sound_store(is_chosen=request.is_chosen)
+
+    async def _serve_hash_rows(self, _: Peer, request: HashRows) -> Hashing:
+        return await self.processor(request.partition).copies.answer(request)
+
+    def _on_end_comparison(self, _: Peer, request: EndComparison, reply: Reply) -> None:
+        self.processor(request.partition).copies.close(request.lsn)
+        reply(None)
 
     async def _serve_sync_rules(self, _: Peer, request: SyncRules) -> RulesSynced:
-        await self._processor(request.partition).work.rules.reach(request.version)
+        await self.processor(request.partition).work.rules.reach(request.version)
         return RulesSynced()
 
     async def _serve_read_rows(self, _: Peer, request: ReadRows) -> Rows:
@@ -206,7 +228,7 @@ class PartitionManager:
         async with self._reading:
             await budget.room_for(PAGE_S_MAX)
             began_s = clock.monotonic()
-            page = self._processor(request.partition).work.read_rows(request)
+            page = self.processor(request.partition).work.read_rows(request)
             budget.spend(clock.monotonic() - began_s)
             if request.table in TABLES_WITH_VALUES:
                 await write_large_texts(page)
@@ -222,18 +244,10 @@ class PartitionManager:
             await budget.room_for(PAGE_S_MAX)
             began_s = clock.monotonic()
             with suppress(RpcFailure):  # another node leads it now
-                if (at_ms := self._processor(read.partition).work.read_bound(read)) is not None:
+                if (at_ms := self.processor(read.partition).work.read_bound(read)) is not None:
                     times_ms[read.partition] = at_ms
             budget.spend(clock.monotonic() - began_s)
         return Bounds(times_ms)
-
-    def _processor(self, number: PartitionId) -> PartitionProcessor:
-        """The processor of a partition. Raises RpcFailure."""
-        running = self._running.get(number)
-        if running is None:
-            text = f"partition {number} does not run on this node"
-            raise RpcFailure(RpcCode.NOT_READY, text)
-        return running.processor
 
     # ------------------------------------------------------------ processors
 

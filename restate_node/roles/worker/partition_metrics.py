@@ -67,6 +67,7 @@ class PartitionMetrics:
         clock, lags, ages = self._context.clock, list[float](), list[float]()
         for number, life in lives.items():
             yield (metrics.APPLIED_LSN, number), life.store.applied
+            yield (metrics.REPLICAS_DIFFER, number), int(life.differs_at_lsn is not None)
             if (tail := life.replay.known_tail) is not None:
                 lags.append(max(0, tail - 1 - life.store.applied))
                 yield (metrics.LAG_RECORDS, "", number), lags[-1]

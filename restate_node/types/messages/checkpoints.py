@@ -17,6 +17,8 @@ class OpenCheckpoint(msgspec.Struct, frozen=True, array_like=True):
     """Asks a replica that has caught up with its log for a copy of its store."""
 
     partition: PartitionId
+    is_chosen: bool = False
+    """An operator has chosen this replica, so it answers even if the replicas differ."""
 
 
 class CheckpointOpened(msgspec.Struct, frozen=True, array_like=True):

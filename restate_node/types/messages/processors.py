@@ -75,6 +75,8 @@ class ProcessorStatus(_Message, frozen=True):
     """Why the processor does not run, and what to do. Earlier releases ignore it."""
     transfer: Transfer | None = None
     """From its beginning until the replica has caught up. Since format 3."""
+    differs_at_lsn: Lsn | None = None
+    """The last comparison found that the replicas differ there. Since format 3."""
 
 
 class GetNodeState(_Message, frozen=True):

@@ -55,6 +55,14 @@ class WorkerOptions:
             minimum=0,
         ),
     ] = DAY_MS
+    verify_interval_ms: Annotated[
+        int,
+        duration(
+            "How often the leader of a partition compares its replicas. 0: only for `restatectl "
+            "partitions verify`.",
+            minimum=0,
+        ),
+    ] = DAY_MS
     invoker: Annotated[InvokerOptions, table("Calls to the services of users.")] = field(
         default_factory=InvokerOptions
     )

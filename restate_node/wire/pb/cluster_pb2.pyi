@@ -123,7 +123,7 @@ class DeadNode(_message.Message):
     def __init__(self, last_seen_alive: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class PartitionProcessorStatus(_message.Message):
-    __slots__ = ("updated_at", "planned_mode", "effective_mode", "last_observed_leader_epoch", "last_observed_leader_node", "last_applied_log_lsn", "last_record_applied_at", "replay_status", "durable_lsn", "target_tail_lsn", "last_archived_log_lsn", "last_applied_rule_book_version", "last_applied_schema_version", "enabled_features", "storage_version", "detailed_effective_mode", "broken_reason", "problem", "transfer")
+    __slots__ = ("updated_at", "planned_mode", "effective_mode", "last_observed_leader_epoch", "last_observed_leader_node", "last_applied_log_lsn", "last_record_applied_at", "replay_status", "durable_lsn", "target_tail_lsn", "last_archived_log_lsn", "last_applied_rule_book_version", "last_applied_schema_version", "enabled_features", "storage_version", "detailed_effective_mode", "broken_reason", "problem", "transfer", "differs_at_lsn")
     UPDATED_AT_FIELD_NUMBER: _ClassVar[int]
     PLANNED_MODE_FIELD_NUMBER: _ClassVar[int]
     EFFECTIVE_MODE_FIELD_NUMBER: _ClassVar[int]
@@ -143,6 +143,7 @@ class PartitionProcessorStatus(_message.Message):
     BROKEN_REASON_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     TRANSFER_FIELD_NUMBER: _ClassVar[int]
+    DIFFERS_AT_LSN_FIELD_NUMBER: _ClassVar[int]
     updated_at: _timestamp_pb2.Timestamp
     planned_mode: RunMode
     effective_mode: RunMode
@@ -162,7 +163,8 @@ class PartitionProcessorStatus(_message.Message):
     broken_reason: BrokenReason
     problem: str
     transfer: Transfer
-    def __init__(self, updated_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., planned_mode: _Optional[_Union[RunMode, str]] = ..., effective_mode: _Optional[_Union[RunMode, str]] = ..., last_observed_leader_epoch: _Optional[_Union[_common_pb2.LeaderEpoch, _Mapping]] = ..., last_observed_leader_node: _Optional[_Union[_common_pb2.NodeId, _Mapping]] = ..., last_applied_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_record_applied_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., replay_status: _Optional[_Union[ReplayStatus, str]] = ..., durable_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., target_tail_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_archived_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_applied_rule_book_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., last_applied_schema_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., enabled_features: _Optional[_Iterable[str]] = ..., storage_version: _Optional[int] = ..., detailed_effective_mode: _Optional[_Union[DetailedRunMode, str]] = ..., broken_reason: _Optional[_Union[BrokenReason, str]] = ..., problem: _Optional[str] = ..., transfer: _Optional[_Union[Transfer, _Mapping]] = ...) -> None: ...
+    differs_at_lsn: int
+    def __init__(self, updated_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., planned_mode: _Optional[_Union[RunMode, str]] = ..., effective_mode: _Optional[_Union[RunMode, str]] = ..., last_observed_leader_epoch: _Optional[_Union[_common_pb2.LeaderEpoch, _Mapping]] = ..., last_observed_leader_node: _Optional[_Union[_common_pb2.NodeId, _Mapping]] = ..., last_applied_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_record_applied_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., replay_status: _Optional[_Union[ReplayStatus, str]] = ..., durable_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., target_tail_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_archived_log_lsn: _Optional[_Union[_common_pb2.Lsn, _Mapping]] = ..., last_applied_rule_book_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., last_applied_schema_version: _Optional[_Union[_common_pb2.Version, _Mapping]] = ..., enabled_features: _Optional[_Iterable[str]] = ..., storage_version: _Optional[int] = ..., detailed_effective_mode: _Optional[_Union[DetailedRunMode, str]] = ..., broken_reason: _Optional[_Union[BrokenReason, str]] = ..., problem: _Optional[str] = ..., transfer: _Optional[_Union[Transfer, _Mapping]] = ..., differs_at_lsn: _Optional[int] = ...) -> None: ...
 
 class Transfer(_message.Message):
     __slots__ = ("source", "size_bytes", "received_bytes")

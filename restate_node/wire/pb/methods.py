@@ -9,6 +9,7 @@ from google.protobuf import empty_pb2
 from restate_node.types.messages.grpc_methods import StreamMethod, UnaryMethod
 from restate_node.wire.pb import (
     cluster_ctrl_pb2,
+    integrity_pb2,
     log_server_pb2,
     metadata_proxy_svc_pb2,
     metadata_server_svc_pb2,
@@ -98,6 +99,23 @@ class ClusterCtrlSvc:
         "MigrateMetadata",
         cluster_ctrl_pb2.MigrateMetadataRequest,
         cluster_ctrl_pb2.MigrateMetadataResponse,
+    )
+
+
+class IntegritySvc:
+    """`restate_node.integrity.IntegritySvc`."""
+
+    VerifyPartition: Final = StreamMethod(
+        "restate_node.integrity.IntegritySvc",
+        "VerifyPartition",
+        integrity_pb2.VerifyPartitionRequest,
+        integrity_pb2.VerifyPartitionResponse,
+    )
+    RebuildReplica: Final = StreamMethod(
+        "restate_node.integrity.IntegritySvc",
+        "RebuildReplica",
+        integrity_pb2.RebuildReplicaRequest,
+        integrity_pb2.RebuildReplicaResponse,
     )
 
 

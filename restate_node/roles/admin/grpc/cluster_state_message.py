@@ -97,6 +97,7 @@ def _processor(status: ProcessorStatus, tail: Lsn) -> cluster_pb2.PartitionProce
         last_observed_leader_epoch=None if epoch is None else {"value": epoch},
         last_record_applied_at=_timestamp(status.applied_at_ms),
         problem=status.problem,
+        differs_at_lsn=status.differs_at_lsn,
         transfer=_transfer(status.transfer),
     )
 

@@ -203,12 +203,13 @@ class LeaderDuty:
             self._context.listeners.on_follower(self._partition.log_id, self._partition.id)
             logger.debug("leadership ended", partition=self._partition.id)
 
-    def propose(self, command: wal.UpdateDurability) -> None:
-        """Write a record of the leader's own, if there is room. The caller gets no result."""
+    def propose(self, command: wal.Command) -> bool:
+        """Submit a record of the leader's own. False if there is no term, or no room now."""
         term = self._term
         if term is None or not self.leadership.is_leader or term.appender.is_full:
-            return
+            return False
         term.propose(self._partition.key_range.start, command)
+        return True
 
     def _who_leads(self) -> str:
         observed, number = self.leadership.observed, self._partition.id

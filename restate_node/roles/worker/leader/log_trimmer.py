@@ -8,7 +8,8 @@ point only rises. A point must still hold when it is due, because the replicas m
 a replica does not answer, it counts as one without any state. While a replica gets its store from
 another one, the log is not trimmed, so that it can catch up afterwards.
 
-If the mode needs snapshots and there is no repository, nothing is trimmed; a warning says why.
+Nor is it while its replicas differ: it may be needed to find out which one is right. If the mode
+needs snapshots and there is no repository, nothing is trimmed; a warning says why.
 
 Drives `protocol.log.durability`; `run` is one task per worker. It writes nothing while nothing is
 new.
@@ -62,7 +63,7 @@ class LedPartition:
     durable: Lsn
     recorded: Lsn | None
     trims: TrimQueue
-    propose: Callable[[UpdateDurability], None]
+    propose: Callable[[UpdateDurability], object]
 
 
 Led = list[tuple[LedPartition, EpochMetadata]]

@@ -20,6 +20,7 @@ from restate_node.protocol.partition.effects import (
     ArgumentMissing,
     BacklogDrained,
     BacklogGrew,
+    ComparisonReached,
     DuplicatesDropped,
     DurabilityAdvanced,
     Effect,
@@ -170,7 +171,13 @@ class LeaderWork:
                 self._schedules.changed(effect)
             case ArgumentMissing():
                 self.requests.argument_missing(effect)
-            case LeaderAnnounced() | DurabilityAdvanced() | StatePatched() | PatchRejected():
+            case (
+                LeaderAnnounced()
+                | DurabilityAdvanced()
+                | ComparisonReached()
+                | StatePatched()
+                | PatchRejected()
+            ):
                 pass  # every replica handles these
             case _:
                 assert_never(effect)

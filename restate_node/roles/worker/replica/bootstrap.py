@@ -6,6 +6,8 @@
     damaged store                 a snapshot that reaches the log, else a peer's store, else begin
                                   empty if the log was never trimmed
     store ahead of its log        a peer's store
+    order of an operator          the chosen peer's store, or else as for a damaged store. Without
+                                  a source, the old store is opened again
 
     source ─▶ pp-snapshots/<p>, verified ─▶ db/<p> moved aside ─▶ renamed to db/<p> ─▶ opened
 
@@ -15,7 +17,8 @@ store, which is the second case. To begin empty is always correct: the log then 
 reports a trim gap.
 
 A damaged store stays in db-damaged/<p> until the new one has caught up. One that was ahead of its
-log stays in db-ahead for an operator, because it may have records that the log has lost.
+log stays in db-ahead for an operator, because it may have records that the log has lost. So does
+one that differed from other replicas, in db-replaced.
 
 Driven by the processor, before each of its lives.
 """
@@ -24,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 import structlog
 
@@ -36,6 +39,7 @@ from restate_node.roles.worker.replica.errors import (
     DamagedStore,
     NoRepository,
     NoSnapshotAvailable,
+    RebuildOrder,
     SnapshotBeforeTarget,
     StoreAheadOfLog,
     TrimGapEncountered,
@@ -48,7 +52,7 @@ from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.snapshots.taking import DOWNLOADS, DiskDirectory
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.types.data_format import Feature
-from restate_node.types.ids import plain_text
+from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.partitions import Partition
 
@@ -56,6 +60,11 @@ logger = structlog.get_logger(__name__)
 
 DAMAGED: Final = "db-damaged"
 AHEAD: Final = "db-ahead"
+REPLACED: Final = "db-replaced"
+
+Source: TypeAlias = Callable[[], Awaitable[bool]]
+"""Replaces the store, or returns False."""
+Defect: TypeAlias = DamagedStore | StoreAheadOfLog | RebuildOrder
 
 
 class Bootstrap:
@@ -70,7 +79,7 @@ class Bootstrap:
         self._directory = DiskDirectory(context.disk, f"{DOWNLOADS}/{partition.id}")
         self._target: Lsn | None = None
         """The last record of the trim gap: the log begins after it."""
-        self._defect: DamagedStore | StoreAheadOfLog | None = None
+        self._defect: Defect | None = None
         self.rebuilds = 0
 
     def explain(self, gap: TrimGapEncountered) -> Exception:
@@ -78,15 +87,36 @@ class Bootstrap:
         self._target = gap.last
         return NoRepository() if self._context.snapshots is None and not self._uses_peers else gap
 
-    def condemn(self, defect: DamagedStore | StoreAheadOfLog) -> None:
+    def condemn(self, defect: Defect) -> None:
         """The next `run` replaces the store, if it finds a source."""
         self._defect = defect
+
+    async def has_source(self, order: RebuildOrder) -> bool:
+        """Whether the order can be carried out, as far as that shows without a download."""
+        if (
+            self._peers
+            and self._uses_peers
+            and await self._peers.sources(INVALID_LSN, order.source)
+        ):
+            return True
+        if order.source is not None:
+            return False
+        with suppress(LogError, SnapshotError, ObjectStoreError):
+            trim_point = await self._context.log.trim_point(self._partition.log_id)
+            if not trim_point and self._context.log_damage() is None:
+                return True
+            if self._context.snapshots is not None and not order.is_disputed:
+                status = await self._context.snapshots.status(self._partition.id)
+                return status is not None and status.newest.min_applied_lsn >= trim_point
+        return False
 
     async def run(self) -> None:
         """Leave either a usable store or none. Raises CannotProceed, StoreError. After
         cancellation, the store is the old one, the new one, or gone.
         """
-        if self._defect is not None and self._has_store():
+        if isinstance(self._defect, RebuildOrder):
+            await self._obey(self._defect)
+        elif self._defect is not None and self._has_store():
             await self._rebuild(self._defect)
         elif self._target is not None:
             await self._bridge(self._target)
@@ -132,19 +162,32 @@ class Bootstrap:
 
     async def _rebuild(self, defect: DamagedStore | StoreAheadOfLog) -> None:
         """Raises CannotProceed if there is no source."""
-        sources: list[Callable[[], Awaitable[bool]]] = [lambda: self._from_peer(INVALID_LSN)]
+        sources: list[Source] = [lambda: self._from_peer(INVALID_LSN)]
         if isinstance(defect, DamagedStore):
             # A snapshot may have been taken of damaged files, so peers come first every other time.
             sources.insert(self.rebuilds % 2, self._from_snapshot)
             sources.append(self._from_log)
-        for source in sources:
-            with suppress(CannotProceed, LogError):
-                if await source():
-                    self.rebuilds += 1
-                    return
+        if await _from_first(sources):
+            self.rebuilds += 1
+            return
         if isinstance(defect, StoreAheadOfLog):
             self._defect = None  # The next life looks again: the log may have its records back.
         raise CannotProceed(str(defect))
+
+    async def _obey(self, order: RebuildOrder) -> None:
+        """An order gets one attempt."""
+        sources: list[Source] = [lambda: self._from_peer(INVALID_LSN, order.source)]
+        if order.source is None:
+            sources += [] if order.is_disputed else [self._from_snapshot]
+            sources += [] if self._context.log_damage() else [self._from_log]
+        try:
+            order.is_done = await _from_first(sources)
+        except Exception as error:
+            order.failure = f"the rebuild has failed: {error}"
+            raise
+        finally:
+            self._defect = None
+        order.failure = None if order.is_done else order.without_source
 
     # ------------------------------------------------------------ the sources
 
@@ -187,13 +230,15 @@ class Bootstrap:
             passed_over=[str(bad.snapshot.snapshot_id) for bad in found.passed_over],
         )
 
-    async def _from_peer(self, at_least: Lsn) -> bool:
+    async def _from_peer(self, at_least: Lsn, chosen: PlainNodeId | None = None) -> bool:
         if self._peers is None or not self._uses_peers:
             return False
-        for source in await self._peers.sources(at_least):
+        for source in await self._peers.sources(at_least, chosen):
             async with self._context.downloading:
                 await self._directory.clear()
-                transfer = await self._peers.fetch(source, self._directory)
+                transfer = await self._peers.fetch(
+                    source, self._directory, is_chosen=source == chosen
+                )
             if transfer is not None:
                 await self._swap()
                 logger.info(
@@ -242,8 +287,18 @@ class Bootstrap:
         if isinstance(self._defect, StoreAheadOfLog):
             aside = f"{AHEAD}/{number}-{self._context.clock.unix_ms()}"
             logger.warning("store ahead of its log kept", partition=number, directory=aside)
+        elif isinstance(self._defect, RebuildOrder) and self._defect.is_disputed:
+            aside = self._defect.kept_in = f"{REPLACED}/{number}-{self._context.clock.unix_ms()}"
         elif self._defect is not None and not disk.exists(f"{DAMAGED}/{number}"):
             aside = f"{DAMAGED}/{number}"
         disk.rename(store_path(number), aside)
         self._defect = None
         return needless
+
+
+async def _from_first(sources: list[Source]) -> bool:
+    for source in sources:
+        with suppress(CannotProceed, LogError):
+            if await source():
+                return True
+    return False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from restate_node.types import wal
 from restate_node.types.execution.invocations import id_text
+from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
 
@@ -22,6 +23,11 @@ class TrimGapEncountered(Exception):
 
 class GapNotBridged(CannotProceed):
     """No source has the trimmed records. The texts are those of Restate, and are logged as such."""
+
+    advice = (
+        "start a node that has another replica of this partition, or create a snapshot there; "
+        f"without either, {RESTORE_ADVICE}"
+    )
 
 
 class NoRepository(GapNotBridged):
@@ -74,6 +80,32 @@ class DamagedStore(CannotProceed):
             "they are out of reach. Start a node with another replica of this partition, or else "
             f"{RESTORE_ADVICE}"
         )
+
+
+class RebuildOrder(Exception):
+    """An operator wants the store replaced. It ends the life of the processor, and then tells the
+    operator's call how the rebuild went.
+    """
+
+    def __init__(self, source: PlainNodeId | None, *, is_disputed: bool) -> None:
+        super().__init__("an operator has ordered it")
+        self.source = source
+        self.is_disputed = is_disputed
+        """The replicas differ, so this store may be the right one after all."""
+        self.is_done = False
+        self.failure: str | None = None
+        self.kept_in: str | None = None
+
+    @property
+    def without_source(self) -> str:
+        """The refusal if there is no source."""
+        if self.source is not None:
+            lack = f"{plain_text(self.source)} has no replica of the partition that has caught up"
+        elif self.is_disputed:
+            lack = "the replicas differ, and the log is not whole: name the right one with --from"
+        else:
+            lack = "no other replica, snapshot or whole log has its records: start or add a replica"
+        return f"the store stays as it is, because {lack}"
 
 
 class RecordNotApplied(Exception):

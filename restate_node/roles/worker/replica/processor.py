@@ -21,11 +21,14 @@ from typing import Final, cast
 
 import structlog
 
+from restate_node.protocol.comparison.verdict import Verdict
 from restate_node.protocol.leadership import RunState
 from restate_node.protocol.log.durability import TrimQueue
 from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import DurabilityAdvanced, Effect
 from restate_node.protocol.store_sources import is_sound
+from restate_node.roles.worker.comparison.comparer import Comparer
+from restate_node.roles.worker.comparison.copies import RowCopies
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.election import LeaderDuty
 from restate_node.roles.worker.leader.log_trimmer import LedPartition
@@ -35,6 +38,7 @@ from restate_node.roles.worker.replica.errors import (
     CannotProceed,
     DamagedStore,
     GapNotBridged,
+    RebuildOrder,
     RecordNotApplied,
     StoreAheadOfLog,
     TrimGapEncountered,
@@ -46,10 +50,13 @@ from restate_node.roles.worker.snapshots.peers import PeerStores
 from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES, PartitionSnapshots
 from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull
 from restate_node.runtime.tasks import task_group
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import (
     CreateSnapshot,
@@ -70,6 +77,7 @@ PARKED_PAUSE_S: Final = 2.0
 PAUSE_MAX_S: Final = 60.0
 FULL_PAUSE_MAX_S: Final = 4.0
 """The longest pause on a full disk. It is short: an operator may free space at any time."""
+REBUILD_ADVICE: Final = "the node restores it from another copy, if there is one; check its disk"
 
 DETAILED_MODES: Final = {
     RunState.FOLLOWER: DetailedRunMode.FOLLOWER,
@@ -89,11 +97,16 @@ class ProcessorLife:
         store: PartitionStore,
         context: WorkerContext,
         asked_to_lead: asyncio.Event,
+        replicas: Callable[[], frozenset[PlainNodeId]],
     ) -> None:
         self.store = store
         self._context = context
         self.duty = LeaderDuty(partition, store, context, asked_to_lead)
-        self.replay = Replay(partition, store, context, self._applied, self._is_leader)
+        self.copies = RowCopies(store, context)
+        self.comparer = Comparer(store, context, self.duty, self.copies, replicas)
+        self.replay = Replay(
+            partition, store, context, self._applied, self._is_leader, self.copies.make
+        )
         self.trims = TrimQueue()
         recorded = tables.read_durable_point(store, partition.id)
         if recorded is not None:
@@ -103,19 +116,29 @@ class ProcessorLife:
         if repository is not None:
             self.snapshots = PartitionSnapshots(partition, store, context, repository)
 
-    async def run(self, caught_up: Callable[[], Awaitable[None]]) -> None:
+    @property
+    def differs_at_lsn(self) -> Lsn | None:
+        """Where the replicas differ, if the last comparison has found that."""
+        last = tables.read_comparison(self.store, self.store.partition)
+        return None if last is None or last.is_equal else last.lsn
+
+    async def run(
+        self, caught_up: Callable[[], Awaitable[None]], orders: Watch[RebuildOrder | None]
+    ) -> None:
         """Run until cancelled or a task fails. Raises the failures in an ExceptionGroup."""
         try:
             async with task_group() as group:
                 group.create_task(self._watch_store(caught_up))
+                group.create_task(_end_for_rebuild(orders))
                 group.create_task(self._keep_scrubbed())
+                group.create_task(self.comparer.run())
                 group.create_task(self.replay.run())
                 group.create_task(self.replay.find_target())
                 group.create_task(self.replay.keep_flushed())
                 group.create_task(complete_index(self.store, self._context))
                 group.create_task(self.duty.run(self.replay))
                 if self.snapshots is not None:
-                    group.create_task(self.snapshots.run(self._is_active_leader))
+                    group.create_task(self.snapshots.run(self._may_export))
         finally:
             self.duty.stop()
 
@@ -144,8 +167,15 @@ class ProcessorLife:
     def _is_leader(self) -> bool:
         return self.duty.leadership.is_leader
 
-    def _is_active_leader(self) -> bool:
-        return self.replay.status is ReplayStatus.ACTIVE and self._is_leader()
+    def _may_export(self) -> bool:
+        is_active = self.replay.status is ReplayStatus.ACTIVE
+        return is_active and self._is_leader() and self.differs_at_lsn is None
+
+
+async def _end_for_rebuild(orders: Watch[RebuildOrder | None]) -> None:
+    order = await orders.until(lambda order: order is not None)
+    assert order is not None
+    raise order
 
 
 class PartitionProcessor:
@@ -160,6 +190,8 @@ class PartitionProcessor:
         self._planned_mode = RunMode.FOLLOWER
         self._life: ProcessorLife | None = None
         self._failures = 0
+        self._order: Watch[RebuildOrder | None] = Watch(None)
+        """From when an operator gives it until it was carried out."""
         self._problem: str | None = None
         """Why the last life ended, unless an immediate retry may help."""
         self._peers: PeerStores | None = None
@@ -179,12 +211,40 @@ class PartitionProcessor:
         """The open store, for reading; None between two lives."""
         return None if self._life is None else self._life.store
 
-    def sound_store(self) -> PartitionStore:
+    def sound_store(self, *, is_chosen: bool) -> PartitionStore:
         """The store, for another replica to copy. Raises RpcFailure."""
-        if self._life is None or not is_sound(self.status()):
-            text = f"the replica of partition {self._partition.id} has not caught up"
+        if self._life is None or not is_sound(self.status(), is_chosen=is_chosen):
+            text = f"the replica of partition {self._partition.id} is no source now"
             raise RpcFailure(RpcCode.NOT_READY, text)
         return self._life.store
+
+    @property
+    def copies(self) -> RowCopies:
+        """For the leader's comparison. Raises RpcFailure."""
+        return self._caught_up_life().copies
+
+    async def compare(self) -> Verdict:
+        """Compare the replicas on request. Raises RpcFailure."""
+        return await self._caught_up_life().comparer.compare()
+
+    async def rebuild(self, source: PlainNodeId | None) -> RebuildOrder:
+        """Begin to replace the store, or return the same order if it is still running. Raises
+        RpcFailure, and then changes nothing.
+        """
+        is_disputed = self._life is not None and self._life.differs_at_lsn is not None
+        order = RebuildOrder(source, is_disputed=is_disputed)
+        if self._order.value is None and not await self._bootstrap.has_source(order):
+            raise RpcFailure(RpcCode.FORBIDDEN, order.without_source)
+        order = self._order.value or order
+        if order.source != source:
+            raise RpcFailure(RpcCode.FORBIDDEN, "another rebuild is running: wait for its end")
+        self._order.set(order)
+        return order
+
+    def _caught_up_life(self) -> ProcessorLife:
+        if self._life is None or not self._life.replay.has_caught_up.is_set():
+            raise RpcFailure(RpcCode.NOT_READY, "its replica has not caught up")
+        return self._life
 
     def order(self, mode: RunMode) -> None:
         """Take an order of the controller. LEADER starts a campaign, unless one is running or won.
@@ -205,9 +265,9 @@ class PartitionProcessor:
         return self._life.duty.work
 
     def led(self) -> LedPartition | None:
-        """What the trimmer of logs needs, if this node leads the partition."""
+        """What the trimmer of logs needs, if this node leads the partition and may trim it."""
         life = self._life
-        if life is None or not life.duty.leadership.is_leader:
+        if life is None or not life.duty.leadership.is_leader or life.differs_at_lsn is not None:
             return None
         recorded = tables.read_durable_point(life.store, self._partition.id)
         return LedPartition(
@@ -226,6 +286,9 @@ class PartitionProcessor:
             raise RpcFailure(RpcCode.NOT_READY, f"partition {number} is not led by this node now")
         if life.snapshots is None:
             text = "no snapshot repository is configured: set worker.snapshots.destination"
+            raise RpcFailure(RpcCode.FORBIDDEN, text)
+        if life.differs_at_lsn is not None:
+            text = f"the replicas of partition {number} differ: see `restatectl partitions verify`"
             raise RpcFailure(RpcCode.FORBIDDEN, text)
         try:
             snapshot = await life.snapshots.create(request.at_least)
@@ -250,13 +313,16 @@ class PartitionProcessor:
                 if isinstance(cause, NewerFormat):
                     self._context.tasks.request_shutdown(str(cause), cause)
                     return
-                await asyncio.sleep(self._pause_after(cause))
+                if not isinstance(cause, RebuildOrder):
+                    await wait_at_most(self._pause_after(cause), self._order.until(bool))
 
     async def _live(self) -> None:
         store = await self._open()
         try:
-            self._life = ProcessorLife(self._partition, store, self._context, self._asked_to_lead)
-            await self._life.run(self._bootstrap.caught_up)
+            self._life = ProcessorLife(
+                self._partition, store, self._context, self._asked_to_lead, lambda: self.replicas
+            )
+            await self._life.run(self._bootstrap.caught_up, self._order)
         finally:
             life, self._life = self._life, None
             if life is not None and life.replay.has_caught_up.is_set():
@@ -268,12 +334,26 @@ class PartitionProcessor:
         whole process for tens of milliseconds: a node that opens many in a row would look dead to
         others.
         """
-        await self._bootstrap.run()
+        await self._prepare()
         async with self._context.opening:
             await asyncio.sleep(OPENING_GAP_S)
             store = await PartitionStore.open(self._context.disk, self._partition.id)
         self._bootstrap.opened(store)
         return store
+
+    async def _prepare(self) -> None:
+        if (order := self._order.value) is None:
+            await self._bootstrap.run()
+            return
+        logger.info(
+            "partition store needs a rebuild", partition=self._partition.id, reason=str(order)
+        )
+        self._bootstrap.condemn(order)
+        self._problem = None
+        try:
+            await self._bootstrap.run()
+        finally:
+            self._order.set(None)
 
     async def _close(self, store: PartitionStore) -> None:
         try:
@@ -309,7 +389,8 @@ class PartitionProcessor:
         if is_full and self._failures > 1:
             log.debug("processor paused", reason=str(cause))
         elif isinstance(cause, GapNotBridged):
-            log.warning(str(cause))
+            log.warning(str(cause), advice=cause.advice)
+            self._problem = f"{cause} To go on, {cause.advice}"
         elif parked or isinstance(cause, StoreError | TrimGapEncountered):
             log.warning("processor paused", reason=str(cause))
         elif isinstance(cause, RecordNotApplied):
@@ -324,7 +405,10 @@ class PartitionProcessor:
         self._bootstrap.condemn(defect)
         self._problem = f"its store is being rebuilt: {reason}"
         logger.warning(
-            "partition store needs a rebuild", partition=self._partition.id, reason=reason
+            "partition store needs a rebuild",
+            partition=self._partition.id,
+            reason=reason,
+            advice=REBUILD_ADVICE,
         )
         return self._pause(RESTART_PAUSE_S, PAUSE_MAX_S, self._bootstrap.rebuilds)
 
@@ -358,6 +442,7 @@ class PartitionProcessor:
             else life.snapshots.archived,
             problem=self._problem if is_behind else None,
             transfer=None if self._peers is None else self._peers.transfer,
+            differs_at_lsn=None if life is None else life.differs_at_lsn,
         )
 
 

@@ -13,7 +13,7 @@ amount of replay keeps the loop from its heartbeats.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -23,7 +23,7 @@ from restate_node.bifrost.errors import LogUnavailable, UnknownLog
 from restate_node.bifrost.reader import Delivery
 from restate_node.protocol.log.read_cursor import RecordRun
 from restate_node.protocol.partition.apply import apply, raise_format
-from restate_node.protocol.partition.effects import Effect
+from restate_node.protocol.partition.effects import ComparisonReached, Effect
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.errors import (
@@ -72,8 +72,12 @@ class Replay:
         context: WorkerContext,
         on_effects: Callable[[list[Effect]], None],
         is_leader: Callable[[], bool],
+        copy_rows: Callable[[], Awaitable[None]],
     ) -> None:
-        """`on_effects` is called after each transaction that had any."""
+        """`on_effects` is called after each transaction that had any, `copy_rows` after the record
+        of a comparison. Such records are old while the replica catches up, and are ignored.
+        """
+        self._copy_rows = copy_rows
         self._partition = partition
         self._store = store
         self._context = context
@@ -135,6 +139,8 @@ class Replay:
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
             budget.spend(clock.monotonic() - began_s)
+            if _ends_at_comparison(effects) and self.has_caught_up.is_set():
+                await self._copy_rows()
             if self._store.is_full:
                 await self._write()
             if self._full_slices >= FULL_SLICES_PER_TURN_MAX:
@@ -186,6 +192,8 @@ class Replay:
             if is_full or size_bytes >= options.command_batch_bytes_max:
                 self._full_slices += 1
                 break
+            if _ends_at_comparison(effects):
+                break
         return count, effects
 
     def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:
@@ -232,3 +240,7 @@ class Replay:
             pause_s = FLUSH_INTERVAL_S
             self._flush_early.clear()
             await self._store.flush()
+
+
+def _ends_at_comparison(effects: list[Effect]) -> bool:
+    return bool(effects) and type(effects[-1]) is ComparisonReached

@@ -23,7 +23,6 @@ from restate_node.roles.worker.snapshots.transfer import ContentDigest
 from restate_node.runtime.ports import Disk, Pieces, StoreError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
-from restate_node.types.ids import PartitionId
 from restate_node.types.messages.checkpoints import (
     CheckpointOpened,
     CheckpointPiece,
@@ -98,7 +97,7 @@ class Offers:
     """The open checkpoints of one worker."""
 
     def __init__(
-        self, context: WorkerContext, sound_store: Callable[[PartitionId], PartitionStore]
+        self, context: WorkerContext, sound_store: Callable[[OpenCheckpoint], PartitionStore]
     ) -> None:
         """`sound_store` raises RpcFailure unless others may copy the store."""
         self._context = context
@@ -115,7 +114,7 @@ class Offers:
             raise RpcFailure(
                 RpcCode.OVERLOADED, "too many replicas get their stores from this node"
             )
-        store, number = self._sound_store(request.partition), self._context.rng.getrandbits(63)
+        store, number = self._sound_store(request), self._context.rng.getrandbits(63)
         path = f"{EXPORTS}/{request.partition}/for-peer-{number}"
         offer = self._offers[number] = Offer(self._context.disk, path)
         try:

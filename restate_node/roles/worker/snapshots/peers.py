@@ -65,16 +65,18 @@ class PeerStores:
         self._disk = disk
         self._others = others
 
-    async def sources(self, at_least: Lsn) -> list[PlainNodeId]:
+    async def sources(self, at_least: Lsn, chosen: PlainNodeId | None = None) -> list[PlainNodeId]:
         """The sound replicas that have applied that LSN, the best first."""
         nodes = sorted(self._others())
         answers = zip(nodes, await asyncio.gather(*map(self._status, nodes)), strict=True)
-        return sources({node: status for node, status in answers if status}, at_least)
+        return sources({node: status for node, status in answers if status}, at_least, chosen)
 
-    async def fetch(self, source: PlainNodeId, directory: DiskDirectory) -> Transfer | None:
+    async def fetch(
+        self, source: PlainNodeId, directory: DiskDirectory, *, is_chosen: bool = False
+    ) -> Transfer | None:
         """Fill an empty directory. Returns None if the source fails. Raises StoreError."""
         try:
-            return await self._fetch(source, directory)
+            return await self._fetch(source, OpenCheckpoint(self._partition, is_chosen), directory)
         except BaseException as error:
             self.transfer = None
             if not isinstance(error, RpcFailure):
@@ -96,8 +98,9 @@ class PeerStores:
             return None
         return next((one for one in state.processors if one.partition == self._partition), None)
 
-    async def _fetch(self, source: PlainNodeId, directory: DiskDirectory) -> Transfer:
-        request = OpenCheckpoint(self._partition)
+    async def _fetch(
+        self, source: PlainNodeId, request: OpenCheckpoint, directory: DiskDirectory
+    ) -> Transfer:
         opened = await self._fabric.call(
             source, request, CheckpointOpened, timeout_s=OPEN_TIMEOUT_S
         )

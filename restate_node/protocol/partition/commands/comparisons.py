@@ -1,0 +1,28 @@
+"""Marks where replicas compare their rows, and records the result.
+
+The result is a row. So it survives restarts and changes of the leader, and a replica that gets its
+store from another one knows it, too.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.protocol.partition.effects import ComparisonReached
+from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.tables import LastComparison, write_comparison
+from restate_node.types.wal import CompareRows, NoteComparison
+
+
+def compare_rows(machine: Machine, _: CompareRows) -> None:
+    """Change nothing. The replica keeps a copy of its rows before it applies the next record."""
+    machine.effects.append(ComparisonReached())
+
+
+def note_comparison(machine: Machine, command: NoteComparison) -> None:
+    """Store the result. Records of former leaders are dropped, so it is the newest one."""
+    result = LastComparison(command.lsn, machine.now_ms, command.is_equal)
+    machine.put(write_comparison(machine.partition.id, result))
+
+
+COMMANDS: Final[Commands] = {CompareRows: compare_rows, NoteComparison: note_comparison}

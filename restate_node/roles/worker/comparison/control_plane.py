@@ -1,0 +1,109 @@
+"""Compares and rebuilds replicas for operators: `restate_node.integrity.IntegritySvc`.
+
+Both may take long, so each call sends a message every second. A comparison ends when the operator
+cancels the call. A rebuild goes on.
+
+Statuses: UNAVAILABLE if another node may succeed, as when this one does not lead the partition.
+Otherwise FAILED_PRECONDITION.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+from restate_node.protocol.comparison.key_texts import key_text
+from restate_node.protocol.comparison.verdict import Verdict
+from restate_node.roles.worker.replica.processor import PartitionProcessor
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
+from restate_node.types.messages.processors import ReplayStatus
+from restate_node.wire.pb import integrity_pb2 as messages
+
+REPORT_INTERVAL_S: Final = 1.0
+
+
+class IntegritySvc:
+    """The handlers, one method each; errors are GrpcErrors."""
+
+    def __init__(
+        self, processor: Callable[[PartitionId], PartitionProcessor], tasks: TaskCenter
+    ) -> None:
+        """`processor` raises RpcFailure if the partition does not run on this node."""
+        self._processor = processor
+        self._tasks = tasks
+
+    async def verify_partition(
+        self, request: messages.VerifyPartitionRequest
+    ) -> AsyncIterator[messages.VerifyPartitionResponse]:
+        """Empty messages, and then the verdict."""
+
+        async def compare() -> Verdict | RpcFailure:
+            try:
+                return await self._processor(PartitionId(request.partition_id)).compare()
+            except RpcFailure as failure:
+                return failure
+
+        task = self._tasks.spawn(TaskKind.REQUEST, "compare replicas", compare())
+        try:
+            while not (await asyncio.wait((task,), timeout=REPORT_INTERVAL_S))[0]:
+                yield messages.VerifyPartitionResponse()
+        finally:
+            task.cancel()
+        if task.cancelled():
+            raise GrpcError(StatusCode.UNAVAILABLE, "the node is stopping")
+        if isinstance(outcome := task.result(), RpcFailure):
+            raise _status(outcome)
+        yield messages.VerifyPartitionResponse(verdict=_message(outcome))
+
+    async def rebuild_replica(
+        self, request: messages.RebuildReplicaRequest
+    ) -> AsyncIterator[messages.RebuildReplicaResponse]:
+        """The progress, until the new store has caught up."""
+        partition = PartitionId(request.partition_id)
+        source = PlainNodeId(request.source) if request.HasField("source") else None
+        try:
+            order = await self._processor(partition).rebuild(source)
+            while True:
+                status = self._processor(partition).status()
+                if problem := order.failure or (order.is_done and status.problem):
+                    raise GrpcError(StatusCode.FAILED_PRECONDITION, problem)
+                if order.is_done and status.replay_status is ReplayStatus.ACTIVE:
+                    yield messages.RebuildReplicaResponse(is_done=True, kept_in=order.kept_in)
+                    return
+                transfer = status.transfer
+                yield messages.RebuildReplicaResponse(
+                    received_bytes=transfer.received_bytes if transfer else 0,
+                    size_bytes=transfer.size_bytes if transfer else 0,
+                )
+                await asyncio.sleep(REPORT_INTERVAL_S)
+        except RpcFailure as failure:
+            raise _status(failure) from None
+
+
+def _status(failure: RpcFailure) -> GrpcError:
+    is_elsewhere = failure.code is RpcCode.NOT_READY
+    code = StatusCode.UNAVAILABLE if is_elsewhere else StatusCode.FAILED_PRECONDITION
+    return GrpcError(code, failure.message)
+
+
+def _message(verdict: Verdict) -> messages.Verdict:
+    keys = [
+        messages.DifferingKey(
+            key=key_text(one.key),
+            groups=[messages.Group(nodes=group) for group in one.groups],
+            missing=one.missing,
+        )
+        for one in verdict.keys
+    ]
+    return messages.Verdict(
+        result=verdict.result.value,
+        lsn=verdict.lsn,
+        rows=verdict.rows,
+        compared=verdict.compared,
+        silent={int(node): reason for node, reason in verdict.silent.items()},
+        keys=keys,
+    )
