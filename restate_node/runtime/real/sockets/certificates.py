@@ -18,8 +18,6 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from cryptography import x509
-from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from restate_node.runtime.real.sockets.trust import with_usual_trust
 from restate_node.types.options.tls import TlsOptions
@@ -107,6 +105,10 @@ class Certificates:
 
     def _check_usage(self) -> None:
         """Other nodes would only reset the connection, and not say why."""
+        # The library takes 7 MB, so only a node with TLS loads it.
+        from cryptography import x509
+        from cryptography.x509.oid import ExtendedKeyUsageOID
+
         name = self._options.cert_file
         with suppress(x509.ExtensionNotFound, ValueError, OSError):
             own = x509.load_pem_x509_certificate(Path(name or "").read_bytes())
