@@ -3,7 +3,7 @@
     snapshots   a repository on the simulated object store, with its policy and its retention
     durability  the mode that says what may be trimmed, and how soon
     pace        what the product does every half minute, often enough for a run of half a minute
-    losses      copies that rot, a lost log store, damaged partition stores: within the replication
+    losses      copies that rot, lost or damaged stores, a lost host: within the replication
     growth      a single node without a repository, which gets two others after it has trimmed
 
 One run has all of one kind and little of another, so that each combination comes up within a few
@@ -38,6 +38,8 @@ class Losses(Enum):
     """Bits flip, on one host of the run."""
     STORE = "store"
     """One log server loses its database."""
+    HOST = "host"
+    """One host is gone with its log store, and so nobody reports the loss."""
     REPLICA = "replica"
     """Partition stores are damaged, on one host of the run."""
     BEYOND = "beyond what is tolerated"
@@ -119,6 +121,7 @@ PROCESSES: Final = (1, 2, 2, 2, 2, 3)
 BEYOND_PROBABILITY: Final = 0.05
 GROWTH_PROBABILITY: Final = 0.12
 DAMAGE_PROBABILITY: Final = 0.25
+HOST_LOSS_PROBABILITY: Final = 0.35
 QUIET_SECONDS: Final = 42.0
 MANY_PARTITIONS: Final = 24
 """The default of a real cluster. This many partitions double the time of a run."""
@@ -136,6 +139,8 @@ def choose(rng: Random) -> Scenario:
         )
     if scenario.losses is Losses.NONE and rng.random() < DAMAGE_PROBABILITY:
         scenario = replace(scenario, losses=Losses.REPLICA)
+    if scenario.losses is Losses.STORE and rng.random() < HOST_LOSS_PROBABILITY:
+        scenario = replace(scenario, losses=Losses.HOST, has_operator=True)
     return scenario
 
 

@@ -157,12 +157,12 @@ def test_a_log_server_that_lost_its_data(nodes: list[NodeProcess]) -> None:
     shutil.rmtree(victim.data / victim.name / "log-store")
     for _ in range(2):
         assert victim.start().ended() == 1
-        assert victim.log.read_text("utf-8").splitlines()[-1].endswith(LOST.format(id=name))
+        assert LOST.format(id=name) + ". To copy" in victim.log.read_text("utf-8").splitlines()[-1]
         assert storage_state(nodes, name) == "data-loss"
     said = victim.log.read_text("utf-8")
     assert f"Detected data loss for log-server of my node {name}." in said
     cause = re.escape(LOST.format(id=name))
-    line = rf"ERROR restate_core::task_center: Shutting down: task \d+ failed with: {cause}$"
+    line = rf"ERROR restate_core::task_center: Shutting down: task \d+ failed with: {cause}\. To "
     assert re.search(line, said, re.MULTILINE)
     write_to_all_partitions(nodes[1], "after")
 
@@ -180,7 +180,7 @@ def test_a_log_server_is_repaired_from_its_peers(nodes: list[NodeProcess]) -> No
     assert victim.terminate().code == 0
     shutil.rmtree(victim.data / victim.name / "log-store")
     assert victim.start().ended() == 1
-    assert victim.log.read_text("utf-8").splitlines()[-1].endswith(LOST.format(id=name))
+    assert LOST.format(id=name) + ". To copy" in victim.log.read_text("utf-8").splitlines()[-1]
     repair = ("replicated-loglet", "repair", "--node", name)
     stopped = first.ctl(*repair)
     assert stopped.code == 1 and "repair-after-data-loss" in stopped.err

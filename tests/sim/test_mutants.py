@@ -13,7 +13,7 @@ from restate_node.runtime.simulated.substitution import Substitution, substitute
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
-from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble, Rollback
+from restate_node.sim.faults.storage import FullDisk, HostLoss, ObjectFault, ObjectTrouble, Rollback
 from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import MANY_PARTITIONS, Losses, Pace, Scenario, SnapshotPolicy
@@ -140,6 +140,11 @@ OCCASIONS = {
         WorldOptions(scenario=Scenario(losses=Losses.STORE)),
         Budget(seconds=12),
         (Rollback(2, "n1", 3.0, is_whole=True),),
+    ),
+    "lowering-is-ignored": (
+        WorldOptions(partitions=1, scenario=Scenario(losses=Losses.HOST, has_operator=True)),
+        Budget(seconds=6),
+        (HostLoss(4, "n2", 0),),
     ),
     "import-short-file": (
         WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),

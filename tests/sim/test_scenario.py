@@ -59,6 +59,7 @@ def test_losses_stay_within_what_the_scenario_says(losses: Losses) -> None:
         rotten = {fault.host for fault in schedule if isinstance(fault, Rot)}
         damaged = {fault.host for fault in schedule if isinstance(fault, ReplicaDamage)}
         expected = {Losses.ROT: (0, 1), Losses.STORE: (1, 0), Losses.BEYOND: (2, 0)}
+        expected[Losses.HOST] = (1, 0)
         assert (len(lost), len(rotten)) == expected.get(losses, (0, 0))
         assert len(damaged) == (losses is Losses.REPLICA)
 

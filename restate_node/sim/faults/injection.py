@@ -36,6 +36,7 @@ from restate_node.sim.faults.processes import ProcessKill
 from restate_node.sim.faults.rollback import roll_back
 from restate_node.sim.faults.storage import (
     FullDisk,
+    HostLoss,
     ObjectFault,
     ObjectTrouble,
     ReplicaDamage,
@@ -123,6 +124,8 @@ async def _strike(fault: Fault, world: World) -> None:
             _damage_replica(fault, world)
         case Rollback():
             await roll_back(fault, world)
+        case HostLoss():
+            world.lose_store(fault.host)
         case StoreLoss():
             world.lose_store(fault.host)
             await asyncio.sleep(fault.seconds)

@@ -251,7 +251,7 @@ def _long_cut(
     seconds = round(rng.uniform(*LONG_CUT_SECONDS), 3)
     host, chosen = rng.choice(list(hosts)), rng.random() < LONG_CUT_PROBABILITY
     has_room = budget.impaired_hosts_max > 0 and budget.faults_max > 0
-    is_tolerated = scenario.losses not in (Losses.STORE, Losses.BEYOND)
+    is_tolerated = scenario.losses in (Losses.NONE, Losses.ROT, Losses.REPLICA)
     if not (chosen and has_room and is_tolerated and seconds < budget.seconds):
         return ()
     at = round(rng.uniform(0, budget.seconds - seconds), 3)

@@ -6,6 +6,7 @@
     replica damage  the checksums of a partition store fail, on one host of the run
     store loss      a log server's database is gone, or the newest of what was synced in it, on one
                     host of the run
+    host loss       the same, and the host does not return
     rollback        in place of such a loss: the host returns with an older copy of its data, beside
                     a host that was away meanwhile
 
@@ -99,6 +100,12 @@ class StoreLoss:
 
 
 @dataclass(frozen=True, slots=True)
+class HostLoss(StoreLoss):
+    def __str__(self) -> str:
+        return f"{self.host} is gone with its log store"
+
+
+@dataclass(frozen=True, slots=True)
 class Rollback(StoreLoss):
     """`faults.rollback` has its steps."""
 
@@ -134,6 +141,9 @@ def plan_storage(
             for _ in range(losses.randint(2, DAMAGED_STORES_MAX)):
                 at = round(losses.uniform(0, budget.seconds), 3)
                 faults.append(ReplicaDamage(at, host, losses.randrange(scenario.partitions)))
+        case Losses.HOST:
+            at = losses.uniform(0.2, 0.8) * budget.seconds
+            faults.append(HostLoss(round(at, 3), losses.choice(list(hosts)), 0.0))
         case Losses.BEYOND:
             for host in losses.sample(list(hosts), 2):
                 at = losses.uniform(0.2, 0.8) * budget.seconds

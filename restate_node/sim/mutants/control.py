@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
 from restate_node.protocol import leaders
 from restate_node.protocol.cluster_view import ClusterView
 from restate_node.roles.admin.controller import driver as controller
@@ -93,6 +94,13 @@ class Uncounted(Counter[PlainNodeId]):
 def leaders_uncounted(*_: object) -> Uncounted:
     """Leaders are chosen without a look at how many partitions a node leads already (C4)."""
     return Uncounted()
+
+
+lowering_is_ignored = Mutant(
+    "lowering-is-ignored",
+    "A segment needs all its copies to end, although the replication was lowered (V4).",
+    (replaced(LogletNodes, "lowered", None),),
+)
 
 
 def _never(*_: object) -> bool:

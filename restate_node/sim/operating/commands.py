@@ -3,8 +3,8 @@
 Each command applies the same rules as `restatectl` before it asks a node (`types`), and then makes
 the same calls. It returns its result in one line, or raises `OperationRefused`.
 
-Nothing here goes beyond what the cluster tolerates, `--force` included: records keep two copies
-once a run may lose one, on more log servers than that once it may lose a whole store; at most one
+Nothing here goes beyond what the cluster tolerates, `--force` included: records and partitions
+keep two copies once a run may lose one; at most one
 log server is declared lost; logs of partitions are trimmed only as far as their snapshots reach.
 """
 
@@ -73,13 +73,13 @@ async def set_configuration(desk: Desk) -> str:
     """Change replications and nodeset size. Infeasible values must be refused unless forced."""
     rng = desk.console.rng
     wanted = await read_configuration(desk.console)
-    copies = [2, 2, INFEASIBLE] if desk.losses is not Losses.NONE else [1, 2, 3, INFEASIBLE]
+    copies = [1 if desk.losses is Losses.NONE else 2, 2, 3, INFEASIBLE]
     before, choice, asked = configuration_text(wanted), rng.randrange(3), 0
     if choice == 0:
         asked = rng.choice(copies)
         wanted.bifrost_provider.replication_property.replication_property = str(asked)
     elif choice == 1:
-        asked = rng.choice([2 if desk.losses is Losses.REPLICA else 1, 2, 3, INFEASIBLE])
+        asked = rng.choice([1, *copies[1:]] if desk.losses is Losses.ROT else copies)
         wanted.partition_replication.replication_property = str(asked)
         recorder = desk.console.world.recorder
         recorder.add(ReplicasOrdered(recorder.now(), asked))
@@ -421,3 +421,9 @@ COMMANDS: Final[Sequence[tuple[Command, int]]] = (
     (nonsense, 2),
 )
 """With their weights."""
+WITHOUT_A_HOST: Final = tuple(
+    (command, weight * 5 if command is set_configuration else weight)
+    for command, weight in COMMANDS
+    if command not in (reconfigure, set_storage_state)
+)
+"""For runs that lose a host. A nodeset of only two could need that host until it is retired."""

@@ -20,6 +20,7 @@ from typing import Final
 from restate_node.sim.history.cluster import OperatorSaid
 from restate_node.sim.operating.commands import (
     COMMANDS,
+    WITHOUT_A_HOST,
     Desk,
     change_partition,
     change_storage_state,
@@ -54,7 +55,8 @@ class Operator:
 
     async def work(self) -> None:
         """Give random commands until cancelled."""
-        commands, weights = zip(*COMMANDS, strict=True)
+        chosen = WITHOUT_A_HOST if self._desk.losses is Losses.HOST else COMMANDS
+        commands, weights = zip(*chosen, strict=True)
         while True:
             await asyncio.sleep(self._rng.uniform(0.2, 1.8) * PAUSE_SECONDS)
             command = self._rng.choices(commands, weights)[0]
@@ -71,7 +73,7 @@ class Operator:
 
     async def leave_out(self) -> None:
         """Perhaps drain one worker and take one log server out, where that is safe."""
-        if self._desk.losses is Losses.STORE:
+        if self._desk.losses in (Losses.STORE, Losses.HOST):
             return
         if self._rng.random() < LEFT_OUT_PROBABILITY:
             await self.give("drain", self._drain)
