@@ -11,12 +11,13 @@ VENV := .venv
 BIN := $(VENV)/bin
 BASE_DIR ?= cluster-data
 SEEDS ?= 50
+MINUTES ?= 5
 N ?= 1
 ARGS ?=
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-simulator test-slow sim bench protos config screenshots clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-simulator test-slow sim chaos bench protos config screenshots clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -70,6 +71,9 @@ test-slow: $(VENV)/installed-dev ## tests that take more than a few seconds
 
 sim: $(VENV)/installed-dev ## simulated clusters with faults, two at a time: make sim SEEDS=200
 	$(BIN)/python -m restate_node.sim --seeds 1-$(SEEDS) $(ARGS)
+
+chaos: $(VENV)/installed-dev ## three real nodes with faults, under a checked load: make chaos MINUTES=30 SEED=7
+	@exec $(BIN)/python -m tests.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 bench: $(VENV)/installed-dev ## append throughput of a cluster of three processes
 	$(BIN)/python -m benchmarks.append $(ARGS)
