@@ -57,10 +57,9 @@ async def keep_repaired(
     damage, pause_s = store.damage, ROUND_PAUSE_S
     while True:
         await damage.changes.until(lambda _: bool(damage))
-        obstacle = None
+        repair, obstacle = new_round(), None
         if damage.files is not None:
-            obstacle = await _obstacle_of(rewrite(store, writer, disk))
-        repair = new_round()
+            obstacle = await _obstacle_of(rewrite(store, writer, disk, repair.is_gapless))
         for key in sorted(damage.rows):
             found = await _obstacle_of(repair.restore(key))
             obstacle = obstacle or found

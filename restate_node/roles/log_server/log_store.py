@@ -124,12 +124,12 @@ def position_of(key: bytes) -> tuple[LogletId, LogletOffset]:
     return LogletId(int.from_bytes(key[:8])), LogletOffset(int.from_bytes(key[8:12]))
 
 
-def tail_of_row(key: bytes, value: bytes) -> int:
-    """The lowest offset at which the next run can begin."""
+def tail_of_row(key: bytes, value: bytes) -> int | None:
+    """The offset after a run. None if the row is damaged."""
     try:
         return position_of(key)[1] + _decode_run(key, value)[1].count
     except CorruptStore:
-        return position_of(key)[1] + 1
+        return None
 
 
 def run_row(loglet: LogletId, run: StoredRun, known_global_tail: LogletOffset) -> Put:

@@ -19,9 +19,9 @@ Driven by `healing`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 from restate_node.cluster import store_generations
 from restate_node.roles.log_server.damage import Unrepaired
@@ -39,12 +39,18 @@ from restate_node.roles.log_server.log_store import (
 from restate_node.roles.log_server.salvage import Salvage
 from restate_node.roles.log_server.writer import BUSY_PAUSE_S, Writer
 from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreDamaged, StoreError
+from restate_node.types.ids import LogletId
 
 NEW_COPY: Final = f"{DIRECTORY}-new"
 DAMAGED: Final = f"{DIRECTORY}-damaged"
 
+Pages: TypeAlias = Iterator[tuple[str, Rows]]
+"""Rows with their family. They are read only when they are asked for."""
 
-async def rewrite(store: LogStore, writer: Writer, disk: Disk) -> None:
+
+async def rewrite(
+    store: LogStore, writer: Writer, disk: Disk, is_gapless: Callable[[LogletId], bool]
+) -> None:
     """Raises Unrepaired, StoreError. The old store is then still in use, unless a rename failed."""
     try:
         for _ in store.metadata_pages():
@@ -52,16 +58,16 @@ async def rewrite(store: LogStore, writer: Writer, disk: Disk) -> None:
         await disk.discard(NEW_COPY)
         _check_space(disk)
         async with store.writing_directly:
-            await _replace(store, writer, disk)
+            await _replace(store, writer, disk, _pages(store, is_gapless))
     except (StoreDamaged, CorruptStore) as error:
         raise Unrepaired(f"its seals are damaged ({error}): {REPLACE_ADVICE}") from None
     finally:
         await disk.discard(NEW_COPY)
 
 
-async def _replace(store: LogStore, writer: Writer, disk: Disk) -> None:
+async def _replace(store: LogStore, writer: Writer, disk: Disk, pages: Pages) -> None:
     async with writer.paused():
-        await _copy(store, disk)
+        await _copy(pages, disk)
         with suppress(StoreError):  # It is closed all the same, and the copy is durable.
             await store.store.close()
         _swap(disk, writer)
@@ -75,10 +81,10 @@ def _check_space(disk: Disk) -> None:
         raise Unrepaired(f"the repair copies the directory {DIRECTORY}: free space for that")
 
 
-async def _copy(store: LogStore, disk: Disk) -> None:
+async def _copy(pages: Pages, disk: Disk) -> None:
     copy = disk.open_store(NEW_COPY, STORE_OPTIONS)
     try:
-        for family, rows in _pages(store):
+        for family, rows in pages:
             await _write(copy, family, rows)
         await copy.flush()
     finally:
@@ -87,11 +93,12 @@ async def _copy(store: LogStore, disk: Disk) -> None:
         disk.write_file(f"{NEW_COPY}/{store_generations.FILE}", generation)
 
 
-def _pages(store: LogStore) -> Iterator[tuple[str, Rows]]:
+def _pages(store: LogStore, is_gapless: Callable[[LogletId], bool]) -> Pages:
     for rows, trim_points in store.metadata_pages():
         yield METADATA, rows
         for loglet, trim_point in trim_points.items():
-            for page in Salvage(store.store, loglet, trim_point).pages():
+            salvage = Salvage(store.store, loglet, trim_point, is_gapless=is_gapless(loglet))
+            for page in salvage.pages():
                 for key, value in page:
                     store.sound_run(key, value)  # reports the damaged ones
                 yield DATA, page

@@ -82,6 +82,13 @@ class RowRepair:
                 return
             rest = await self._step(segment, rest)
 
+    def is_gapless(self, loglet: LogletId) -> bool:
+        """Whether this is the only server of the loglet, and so has never skipped records."""
+        with suppress(Unrepaired):
+            segment = self._segment(loglet)
+            return segment is not None and len(segment.params.nodeset) == 1
+        return False
+
     async def _step(self, segment: ReplicatedSegment, key: bytes) -> bytes | None:
         """Restore the first records. Returns the key of the damaged row that remains."""
         loglet = segment.params.loglet_id

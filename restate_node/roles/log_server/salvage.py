@@ -19,10 +19,10 @@ from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import Final
 
-from restate_node.roles.log_server.log_store import DATA, Rows, run_key, tail_of_row
+from restate_node.roles.log_server.log_store import DATA, Rows, position_of, run_key, tail_of_row
 from restate_node.runtime.ports import KeyValueStore, StoreDamaged
 from restate_node.types.ids import LogletId
-from restate_node.types.log.offsets import OFFSET_MAX, LogletOffset
+from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
 
 PAGE_ROWS_MAX: Final = 512
 PAGE_BYTES_MAX: Final = 1024 * 1024
@@ -37,27 +37,34 @@ and at most so many. Later ones are skipped in growing steps.
 class Salvage:
     """The rows of one loglet."""
 
-    def __init__(self, store: KeyValueStore, loglet: LogletId, trim_point: LogletOffset) -> None:
+    def __init__(
+        self, store: KeyValueStore, loglet: LogletId, trim_point: LogletOffset, *, is_gapless: bool
+    ) -> None:
+        """`is_gapless`: each run begins where the one before ends."""
+        self._is_gapless = is_gapless
         self._store = store
         self._loglet = loglet
         self._trim_point = trim_point
 
     def pages(self) -> Iterator[Rows]:
         """The rows in order. Each page is a short step, and may be empty. Raises StoreError."""
-        position = 0
+        position, tail = 0, int(OLDEST_OFFSET)
         while position <= OFFSET_MAX:
             rows = self._scan(position, PAGE_ROWS_MAX)
             if rows is None:
                 rows = self._scan(position, 1)
             if rows is None:
                 position = max(position, self._trim_point + 1)
-                rows = self._get(position) or None  # unreadable rows may follow a gap
+                rows = self._get(position)
+                if not rows and not (self._is_gapless and position == tail):
+                    rows = None  # Unreadable rows may follow a gap.
             if rows is None:
                 yield [(run_key(self._loglet, position), b"")]
                 position = yield from self._next_readable(position + 1)
             elif rows:
                 yield rows
-                position = tail_of_row(*rows[-1])
+                tail = tail_of_row(*rows[-1])
+                position = tail or position_of(rows[-1][0])[1] + 1
             else:
                 return
 

@@ -66,8 +66,12 @@ def flip(directory: Path, value: bytes) -> None:
 
 
 @pytest.mark.parametrize("victim", [8, RUNS_PER_FILE - 1, RUNS_PER_FILE])
-@pytest.mark.parametrize("finder", ["scrubber", "compaction"])
-def test_only_the_rows_of_a_bad_block_are_lost(tmp_path: Path, finder: str, victim: int) -> None:
+@pytest.mark.parametrize(
+    ("finder", "is_gapless"), [("scrubber", False), ("scrubber", True), ("compaction", False)]
+)
+def test_only_the_rows_of_a_bad_block_are_lost(
+    tmp_path: Path, finder: str, is_gapless: bool, victim: int
+) -> None:
     """Goal: newer files keep their rows, damaged rows stand for all lost ones, and writes go on.
     Method: the bad block is within a loglet, or between two.
     """
@@ -82,7 +86,7 @@ def test_only_the_rows_of_a_bad_block_are_lost(tmp_path: Path, finder: str, vict
             await (store.scrub(RealClock()) if finder == "scrubber" else store.store.compact())
         writing = asyncio.create_task(write(writer, files[2]))
         await store.damage.changes.until(lambda _: store.damage.files is not None)
-        await rewrite(store, writer, disk)
+        await rewrite(store, writer, disk, lambda _: is_gapless)
         await writing
         await store.store.compact()
         kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))
@@ -92,6 +96,7 @@ def test_only_the_rows_of_a_bad_block_are_lost(tmp_path: Path, finder: str, vict
         for key in lost:
             before = max(other for other in kept if other <= key)
             assert before in store.damage.rows and position_of(before)[0] == position_of(key)[0]
+        assert not is_gapless or store.damage.rows <= set(lost)
         assert not failures and store.damage.files is None
         running.cancel()
         await store.store.close()

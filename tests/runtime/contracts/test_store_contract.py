@@ -101,6 +101,15 @@ async def test_keys_without_values(store: KeyValueStore, reverse: bool) -> None:
     assert sorted(rows) == [(b"a", b""), (b"b", b""), (b"c", b"")]
 
 
+async def test_rows_are_read_past_the_caches(store: KeyValueStore) -> None:
+    """Goal: a scrubber sees all rows. Method: one in a file, one in memory."""
+    fill(store, "data", {b"a": b"1"})
+    await store.flush()
+    fill(store, "data", {b"b": b"2"})
+    await store.drop_cache()
+    assert store.scan("data", b"a", b"z", rows_max=9, cached=False) == [(b"a", b"1"), (b"b", b"2")]
+
+
 async def test_ranges_are_deleted_up_to_their_end(store: KeyValueStore) -> None:
     """Goal: only `[start, end)` is deleted. Method: delete inside, empty and inverted ranges."""
     fill(store, "data", {bytes((letter,)): b"v" for letter in b"abcd"})

@@ -11,10 +11,13 @@ import pytest
 import structlog
 
 from restate_node.runtime.simulated.objects import ObjectFaults
+from restate_node.types.log.records import pack
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
+from restate_node.types.wal import Envelope, NoteComparison
+from restate_node.wire.wal import encode_record
 from tests.roles.worker.worker_world import P0, Worker, World, run
 
 
@@ -209,6 +212,28 @@ def test_the_policy_takes_snapshots_on_the_leader() -> None:
     run(main, options=replace(WorkerOptions(), snapshots=SnapshotOptions(
         snapshot_interval_num_records=20
     )))  # fmt: skip
+
+
+def test_replicas_that_differ_take_no_snapshots() -> None:
+    """Goal: a wrong store reaches no repository. Method: record a difference, and later its end."""
+
+    async def main(world: World) -> None:
+        one = await leader_with_records(world)
+
+        async def archived_after(note: NoteComparison) -> int | None:
+            world.log.append(pack([encode_record(Envelope(None, 0, note))]))
+            for number in range(30):
+                await one.patch("k", value=str(number))
+            await asyncio.sleep(5)
+            return (await one.status()).archived_lsn
+
+        assert await archived_after(NoteComparison(5, is_equal=False)) is None
+        with pytest.raises(RpcFailure, match="differ"):
+            await one.snapshot()
+        assert await archived_after(NoteComparison(40, is_equal=True)) > 40
+
+    options = SnapshotOptions(snapshot_interval_num_records=20)
+    run(main, options=WorkerOptions(snapshots=options))
 
 
 def test_exports_of_a_former_process_are_removed() -> None:

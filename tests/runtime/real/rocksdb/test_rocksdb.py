@@ -369,11 +369,12 @@ async def test_families_are_appended_never_reordered(tmp_path: Path) -> None:
         ("IO error: lock hold by current process, acquire time 1", StoreLocked),
         ("IO error: While lock file: x/LOCK: Resource temporarily unavailable", StoreLocked),
         ("Corruption: block checksum mismatch", StoreDamaged),
+        ("IO error: While pread offset 0 len 9: x/000011.sst: Input/output error", StoreDamaged),
         ("IO error: something else", StoreError),
     ],
 )
 def test_errors_are_distinguished(text: str, expected: type[StoreError]) -> None:
-    """Goal: an error says what to do. Method: RocksDB's words, as captured from it."""
+    """Goal: an error says what to do. Method: RocksDB's words, as it builds them."""
     assert type(store_error(Exception(text), "write")) is expected
 
 
