@@ -39,7 +39,7 @@ class Losses(Enum):
     STORE = "store"
     """One log server loses its database."""
     HOST = "host"
-    """One host is gone with its log store, and so nobody reports the loss."""
+    """One host is gone with its log store, and so no node reports the loss."""
     REPLICA = "replica"
     """Partition stores are damaged, on one host of the run."""
     BEYOND = "beyond what is tolerated"
