@@ -17,6 +17,7 @@ from enum import Enum
 from random import Random
 from typing import Final
 
+from restate_node.roles.worker.comparison import copies
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import buffered_rows, replay
 from restate_node.roles.worker.snapshots import offers
@@ -27,7 +28,7 @@ from restate_node.types.options.choices import DurabilityMode
 
 DESTINATION: Final = "s3://simulated/backup"
 """The bucket is the simulated one whatever it is called; the prefix counts."""
-OFFER_IDLE_SECONDS: Final = 5.0
+COPY_IDLE_SECONDS: Final = 5.0
 
 
 class Losses(Enum):
@@ -76,7 +77,8 @@ class Pace:
             replaced(buffered_rows, "UNWRITTEN_BYTES_MAX", 128 * 1024),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
             replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_look),
-            replaced(offers, "IDLE_S_MAX", OFFER_IDLE_SECONDS),
+            replaced(offers, "IDLE_S_MAX", COPY_IDLE_SECONDS),
+            replaced(copies, "IDLE_S_MAX", COPY_IDLE_SECONDS),
             replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),
             replaced(log_trimmer, "ROUNDS_PER_TRIM", 1),
         ]

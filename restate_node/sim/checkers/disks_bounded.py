@@ -1,8 +1,8 @@
 """D1: disks hold only what the cluster needs, soon after its clients have stopped.
 
-No copies of partition stores are left over from transfers, snapshots and repairs. In a cluster that
-trims behind its replicas, each log server has only the last few batches of a partition's log. Other
-modes keep records for the snapshots that they retain.
+No copy of a partition store stays after its transfer, snapshot, comparison or repair. In a cluster
+that trims behind its replicas, each log server has only the last few batches of a partition's log.
+Other modes keep records for the snapshots that they retain.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ def find(history: History) -> Iterator[str]:
     seen, rule = history.last(DisksSeen), history.last(DurabilityRule)
     if seen is None or rule is None:
         return
+    first = next(history.of(DisksSeen))
+    old = {(disk.host, directory) for disk in first.disks for directory in disk.directories}
     for disk in seen.disks:
         for directory in disk.directories:
-            if directory.startswith(TEMPORARY):
+            if directory.startswith(TEMPORARY) and (disk.host, directory) in old:
                 yield f"{disk.host} still has files in {directory} at {seen.at:.3f}s"
         for log, count in disk.batches if rule.mode == "replica-set-only" else ():
             if log < PARTITION_LOGS_MAX and count > BATCHES_MAX:

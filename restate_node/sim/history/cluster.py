@@ -106,7 +106,7 @@ class ClusterSeen(Event, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class DiskSeen:
-    """The disk of a host: for each log the number of stored batches, and the top directories."""
+    """The disk of a host: for each log the number of stored batches, and the directories."""
 
     host: str
     batches: tuple[tuple[int, int], ...]

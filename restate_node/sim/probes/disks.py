@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from posixpath import dirname
 
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.sim.history.cluster import DiskSeen, DisksSeen
@@ -18,5 +19,5 @@ def survey_disks(world: World) -> None:
 def _disk(medium: SimMedium) -> DiskSeen:
     rows = medium.stores[LOG_STORE].families[RECORDS]
     logs = Counter(int.from_bytes(rows.key_at(index)[:4]) for index in range(len(rows)))
-    directories = {path.split("/")[0] for path in (*medium.files, *medium.stores) if "/" in path}
+    directories = {*map(dirname, medium.files), *medium.stores}
     return DiskSeen(medium.host, tuple(sorted(logs.items())), tuple(sorted(directories)))

@@ -228,6 +228,7 @@ GOOD: dict[str, list[list[Event]]] = {
         disk("replica-set-only", 0, 2, "db"),
         disk("replica-set-only", 900, 50),
         disk("snapshot-only", 0, 50),
+        [*disk("none", 0, 1, "db-snapshots/0/5"), *disk("none", 0, 1, "db-snapshots/0/9")],
     ],
     "V4": [written(3.0, 11.0), written()],
 }
