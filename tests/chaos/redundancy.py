@@ -35,7 +35,8 @@ def _gaps(status: dict[str, Any], names: Collection[str]) -> Iterator[str]:
     if not status["logs"]["logs"]:
         yield "there are no logs"
     for log in status["logs"]["logs"]:
-        if log["kind"] != "replicated" or len(ids & set(log["nodeset"])) < REPLICATION:
+        # A log continues without a member only if the others can hold all copies.
+        if log["kind"] != "replicated" or len(ids & set(log["nodeset"])) <= REPLICATION:
             yield f"log {log['id']} is {log['kind']} on {log['nodeset']}"
         yield from _replica_gaps(log["id"], status["partitions"]["processors"])
 

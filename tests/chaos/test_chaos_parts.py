@@ -96,6 +96,7 @@ def complete() -> dict[str, list[dict[str, Any]]]:
         (lambda rows: rows["nodes"][1].update(storage_state="data-loss"), "node-2 is data-loss"),
         (lambda rows: rows["servers"][2].update(status="Standby"), "N3 is no member"),
         (lambda rows: rows["logs"][0].update(nodeset=["N1", "N9"]), "log 0 is replicated on"),
+        (lambda rows: rows["logs"][0].update(nodeset=["N1", "N2"]), "log 0 is replicated on"),
         (lambda rows: rows["processors"].pop(), "partition 0 has the replicas"),
         (lambda rows: rows["processors"][1].update(status="Starting"), "partition 0 has"),
         (lambda rows: rows["processors"][1].update(applied_lsn=3), "the replicas of partition 0"),
