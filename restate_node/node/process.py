@@ -26,15 +26,10 @@ import structlog
 from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
-from restate_node.node.edges import grpc_handlers, node_ctl, pages
 from restate_node.node.hash_child import DIRECTORY_VARIABLE, HASH_PROGRAM
-from restate_node.node.http_ports import admin_server, main_ingress_server
 from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.marker import MarkerError
-from restate_node.node.metrics import keep_sampling
 from restate_node.node.node import Node
-from restate_node.node.node_ctl import AddressKind, NamedAddress
-from restate_node.node.port_security import PortSecurity
 from restate_node.node.ports import Ports
 from restate_node.node.process_setup import (
     open_data_plane,
@@ -42,6 +37,11 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
+from restate_node.node.serving.edges import grpc_handlers, node_ctl, pages
+from restate_node.node.serving.http_ports import admin_server, main_ingress_server
+from restate_node.node.serving.metrics import keep_sampling
+from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
+from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.protocol.process_plan import ProcessPlan, plan_processes

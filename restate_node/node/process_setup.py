@@ -9,7 +9,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.node.port_security import PortSecurity
+from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.real.host.memory import return_unused, reuse_large_blocks, share_heaps

@@ -27,11 +27,11 @@ from restate_node.node import start_roles
 from restate_node.node.bare_node import BareNode
 from restate_node.node.boot import BootContext, become_member, complete, default_configuration
 from restate_node.node.marker import MarkerOfMember
-from restate_node.node.node_rows import OwnRows
 from restate_node.node.running_node import (
     LogParts,
     RunningNode,
 )
+from restate_node.node.serving.node_rows import OwnRows
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.node.node import Node
-from restate_node.node.node_ctl import (
+from restate_node.node.serving.node_ctl import (
     LogServerStatus,
     MetadataServerStatus,
     NodeStatus,

@@ -4,8 +4,8 @@
     meters.summaries[metrics.ATTEMPT_DURATION].observe(seconds)
 
 They are plain dictionaries, for the event loop only. Each node has its own, because the simulator
-runs several nodes in a process. State that exists anyway is not recorded: `node.metrics` reads it
-for each scrape.
+runs several nodes in a process. State that exists anyway is not recorded: `node.serving.metrics`
+reads it for each scrape.
 """
 
 from __future__ import annotations

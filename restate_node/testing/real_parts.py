@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from restate_node.node.http_ports import admin_server, main_ingress_server
 from restate_node.node.node import Node
+from restate_node.node.serving.http_ports import admin_server, main_ingress_server
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.processes import Coprocess

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from restate_node.ctl.commands import node_retirement
-from restate_node.protocol.retirement import Step
+from restate_node.protocol.controller.retirement import Step
 from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateResponse, DescribeLogResponse
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
 from restate_node.wire.pb.operator_pb2 import RetireNodeResponse

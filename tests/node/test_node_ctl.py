@@ -10,7 +10,7 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import MetadataUnavailable
-from restate_node.node.node_ctl import (
+from restate_node.node.serving.node_ctl import (
     Addresses,
     AddressKind,
     Databases,

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from restate_node.node.node_rows import OwnRows
+from restate_node.node.serving.node_rows import OwnRows
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.types.cluster_tables import NODE_TABLES
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, loglet_id

@@ -2,7 +2,8 @@
 
     RetireNode as a dry run ─▶ question ─▶ RetireNode again and again ─▶ no step is left
 
-An admin node takes the steps (`protocol.retirement`); this command calls it and shows the progress.
+An admin node takes the steps (`protocol.controller.retirement`); this command calls it and shows
+the progress.
 """
 
 from __future__ import annotations

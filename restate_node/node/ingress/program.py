@@ -17,13 +17,13 @@ from restate_node import __version__
 from restate_node.node.ingress.child import ChildPorts, IngressProcess
 from restate_node.node.ingress.server import ingress_server
 from restate_node.node.log_setup import configure_log
-from restate_node.node.port_security import PortSecurity
 from restate_node.node.process_setup import (
     open_data_plane,
     open_tracer,
     prepare_process,
     watch_process,
 )
+from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.stop_times import StopTimes
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.http.server import PortSharing

@@ -1,0 +1,1 @@
+"""Decides whether replicas have the same rows: their canonical form, hashes, and the verdict."""

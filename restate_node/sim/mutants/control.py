@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
-from restate_node.protocol import leaders
-from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.controller import leaders
+from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.roles.admin.controller import driver as controller
 from restate_node.roles.admin.controller.cluster_state import (
     AliveNode,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from restate_node.cluster.membership import Membership
-from restate_node.protocol import leaders
+from restate_node.protocol.controller import leaders
 from restate_node.protocol.gossip import peer as gossip_peer
 from restate_node.protocol.gossip.peer import JudgingRules, PeerRecord
 from restate_node.runtime.simulated.substitution import Original, replaced

@@ -21,9 +21,9 @@ from typing import Final, TypeAlias
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataRejected, MetadataUnavailable
-from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.controller.cluster_view import ClusterView
+from restate_node.protocol.controller.placement import unplaceable
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
-from restate_node.protocol.placement import unplaceable
 from restate_node.roles.admin.controller.liveness import dead_in
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch

@@ -1,4 +1,5 @@
-"""The cluster controller: observes the cluster, and carries out what `protocol.placement` decides.
+"""The cluster controller: observes the cluster, and carries out what
+`protocol.controller.placement` decides.
 
     partition table, nodes ─┐                          ┌─▶ epoch metadata (compare-and-swap)
     living nodes ───────────┤─▶ view ─▶ plan ─▶ decide ┤
@@ -37,11 +38,11 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol import cluster_view
-from restate_node.protocol.cluster_view import ClusterView, ProcessorMode
-from restate_node.protocol.founding import why_wait
-from restate_node.protocol.leaders import AppointLeader
-from restate_node.protocol.placement import (
+from restate_node.protocol.controller import cluster_view
+from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
+from restate_node.protocol.controller.founding import why_wait
+from restate_node.protocol.controller.leaders import AppointLeader
+from restate_node.protocol.controller.placement import (
     CompleteReconfiguration,
     Decision,
     ReconfigurePartition,

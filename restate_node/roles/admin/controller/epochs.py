@@ -26,7 +26,7 @@ from restate_node.cluster.metadata_errors import (
     MetadataUnavailable,
     PreconditionNotMet,
 )
-from restate_node.protocol.placement import (
+from restate_node.protocol.controller.placement import (
     CompleteReconfiguration,
     ReconfigurePartition,
     SetInitialReplicas,

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.controller.cluster_view import ClusterView
+from restate_node.protocol.controller.replica_sets import WantedReplicas, wanted_replica_sets
 from restate_node.protocol.log.placement import Keep, judge_log
-from restate_node.protocol.replica_sets import WantedReplicas, wanted_replica_sets
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, nodes_text
 from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment, SealMarker
 from restate_node.types.log.replication import ReplicationProperty

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.types.decision_events import DecisionEvent
 from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import Node, Role, WorkerState

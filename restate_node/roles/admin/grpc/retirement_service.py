@@ -1,4 +1,4 @@
-"""Retires nodes for operators: `RetireNode`. `protocol.retirement` decides.
+"""Retires nodes for operators: `RetireNode`. `protocol.controller.retirement` decides.
 
 Each call reads the metadata from its store, takes the first remaining step, and returns. For the
 steps that the controller and the writers of the logs carry out, it only reports what is left. So
@@ -20,7 +20,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
-from restate_node.protocol.retirement import Retirement, Step
+from restate_node.protocol.controller.retirement import Retirement, Step
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness, dead_in
 from restate_node.types.ids import PartitionId, PlainNodeId

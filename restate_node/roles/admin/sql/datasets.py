@@ -26,8 +26,8 @@ from typing import Any, Final
 
 from restate_node.roles.admin.sql.arrow import RecordBatch, Schema, ds, pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of, schema_of
-from restate_node.roles.admin.sql.plan_shape import First
-from restate_node.roles.admin.sql.pushdown import restriction_of
+from restate_node.roles.admin.sql.planning.plan_shape import First
+from restate_node.roles.admin.sql.planning.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction, unless_it_fails
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES, SqlTable
 from restate_node.types.messages.invocations import Reading

@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from restate_node.roles.admin.sql.read_plan import plan_reads
+from restate_node.roles.admin.sql.planning.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import Missing, OnlyByKey, Restriction, RowScan
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.ids import PartitionId

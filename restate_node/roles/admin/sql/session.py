@@ -22,13 +22,13 @@ from typing import Any, Final
 import datafusion
 
 from restate_node.roles.admin.sql.arrow import RecordBatch, Schema, pa
-from restate_node.roles.admin.sql.counted_plan import counted_frame
 from restate_node.roles.admin.sql.datasets import READ_FOR_FIRST_MAX, ReadTable, TableDataset
 from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused
 from restate_node.roles.admin.sql.json_calls import JsonQuery, json_query
 from restate_node.roles.admin.sql.json_functions import register
-from restate_node.roles.admin.sql.plan_shape import first_rows, grouped_by_key
-from restate_node.roles.admin.sql.plans import has_misread_filter, is_volatile
+from restate_node.roles.admin.sql.planning.counted_plan import counted_frame
+from restate_node.roles.admin.sql.planning.plan_shape import first_rows, grouped_by_key
+from restate_node.roles.admin.sql.planning.plans import has_misread_filter, is_volatile
 from restate_node.roles.admin.sql.sources import unless_it_fails
 from restate_node.types.introspection import SqlTable
 

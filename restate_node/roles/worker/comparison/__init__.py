@@ -1,0 +1,1 @@
+"""Compares the replicas of a partition. `comparer` runs on the leader, `copies` on each replica."""

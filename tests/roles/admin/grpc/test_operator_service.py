@@ -9,7 +9,11 @@ from typing import Any
 import pytest
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.protocol.cluster_view import ClusterView, ProcessorMode, ProcessorReport
+from restate_node.protocol.controller.cluster_view import (
+    ClusterView,
+    ProcessorMode,
+    ProcessorReport,
+)
 from restate_node.protocol.log.reasons import log_alternatives, log_inputs
 from restate_node.roles.admin.controller.why import partition_alternatives, partition_inputs
 from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources

@@ -6,7 +6,7 @@ import pytest
 
 from restate_node.roles.admin.sql.arrow import Expression, pa, pc
 from restate_node.roles.admin.sql.arrow_tables import schema_of
-from restate_node.roles.admin.sql.pushdown import VALUES_MAX, restriction_of
+from restate_node.roles.admin.sql.planning.pushdown import VALUES_MAX, restriction_of
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
 from restate_node.types.introspection import STATE, SYS_INVOCATION
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.roles.admin.sql.read_plan import plan_reads
+from restate_node.roles.admin.sql.planning.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
 from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.ids import PartitionId

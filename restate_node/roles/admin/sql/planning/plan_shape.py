@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from restate_node.roles.admin.sql.plans import kind_of, origin_of, scanned_tables
+from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
 
 FIRST_MAX: Final = 10_000

@@ -9,9 +9,13 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from restate_node.protocol.cluster_view import ClusterView, ProcessorMode, ProcessorReport
-from restate_node.protocol.leaders import AppointLeader
-from restate_node.protocol.placement import (
+from restate_node.protocol.controller.cluster_view import (
+    ClusterView,
+    ProcessorMode,
+    ProcessorReport,
+)
+from restate_node.protocol.controller.leaders import AppointLeader
+from restate_node.protocol.controller.placement import (
     CompleteReconfiguration,
     Decision,
     ReconfigurePartition,

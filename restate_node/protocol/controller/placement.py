@@ -28,9 +28,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from restate_node.protocol.cluster_view import ClusterView
-from restate_node.protocol.leaders import AppointLeader, appointments
-from restate_node.protocol.replica_sets import WantedReplicas, latest_set, wanted_replica_sets
+from restate_node.protocol.controller.cluster_view import ClusterView
+from restate_node.protocol.controller.leaders import AppointLeader, appointments
+from restate_node.protocol.controller.replica_sets import (
+    WantedReplicas,
+    latest_set,
+    wanted_replica_sets,
+)
 from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text
 from restate_node.types.nodes import WorkerState
 from restate_node.types.partitions import EpochMetadata

@@ -15,11 +15,11 @@ from urllib.parse import urlsplit
 from restate_node import RESTATE_VERSION, __version__
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.ingress.server import ingress_api
-from restate_node.node.metrics import registry_of
 from restate_node.node.node import Node
-from restate_node.node.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
 from restate_node.node.schedules import schedule_control
+from restate_node.node.serving.metrics import registry_of
+from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl

@@ -25,10 +25,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 
+from restate_node.protocol.controller.replica_sets import latest_set
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.segment_moves import LEFT, can_move_segments
 from restate_node.protocol.log.server_repair import ended_loglets, open_segments
-from restate_node.protocol.replica_sets import latest_set
 from restate_node.types.ids import LogId, PartitionId, PlainNodeId
 from restate_node.types.log.chains import Logs, ProviderKind, ReplicatedParams, ReplicatedSegment
 from restate_node.types.log.replication import ReplicationProperty

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from restate_node.node.edges import admin_api_with_page
 from restate_node.node.ingress.server import ingress_server
 from restate_node.node.node import Node
+from restate_node.node.serving.edges import admin_api_with_page
 from restate_node.node.stop_times import StopTimes
 from restate_node.roles.admin.rest.exchange import error_answer
 from restate_node.runtime.real.host.open_files import open_files_max

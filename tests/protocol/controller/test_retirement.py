@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.protocol.retirement import Retirement, Step
+from restate_node.protocol.controller.retirement import Retirement, Step
 from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState

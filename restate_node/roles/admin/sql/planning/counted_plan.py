@@ -25,7 +25,7 @@ from datafusion.expr import Expr, SortExpr
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.datasets import ReadTable, TableDataset
-from restate_node.roles.admin.sql.plans import kind_of, origin_of, scanned_tables
+from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
 from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.introspection import (
     COUNTED_COLUMNS,

@@ -26,7 +26,7 @@ from typing import TypeAlias
 
 import xxhash
 
-from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import Node

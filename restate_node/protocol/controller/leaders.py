@@ -29,7 +29,7 @@ from dataclasses import dataclass
 
 import xxhash
 
-from restate_node.protocol.cluster_view import ClusterView, ProcessorMode
+from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
 from restate_node.types.ids import PartitionId, PlainNodeId, plain_text
 from restate_node.types.partitions import (
     EpochMetadata,

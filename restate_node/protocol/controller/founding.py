@@ -16,7 +16,7 @@ Driven by the controller of the admin role, which also ends the waiting.
 
 from __future__ import annotations
 
-from restate_node.protocol.cluster_view import ClusterView
+from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.types.ids import plain_text
 from restate_node.types.nodes import Node, Role, StorageState, WorkerState
 
