@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
@@ -24,6 +25,7 @@ from restate_node.runtime.services import (
 )
 from restate_node.types.options.tracing import OtlpProtocol
 from tests.runtime.authority import HERE, Authority
+from tests.waiting import until
 
 
 class Accepting(BaseHTTPRequestHandler):
@@ -71,6 +73,15 @@ async def call_aws(url: str) -> None:
         await s3.head_bucket(Bucket="b")
 
 
+async def until_closed(call: Awaitable[None]) -> None:
+    """TLS ends a connection after the client has closed it, and needs the loop for that."""
+    files = len(os.listdir("/dev/fd"))
+    try:
+        await call
+    finally:
+        await until(lambda: len(os.listdir("/dev/fd")) <= files)
+
+
 def export(protocol: OtlpProtocol, url: str) -> None:
     exporter = exporter_for(protocol, url, {})
     result = exporter.export(())
@@ -82,8 +93,8 @@ def export(protocol: OtlpProtocol, url: str) -> None:
 @pytest.mark.parametrize(
     ("variable", "call"),
     [
-        ("SSL_CERT_FILE", lambda url: asyncio.run(call_service(url))),
-        ("AWS_CA_BUNDLE", lambda url: asyncio.run(call_aws(url))),
+        ("SSL_CERT_FILE", lambda url: asyncio.run(until_closed(call_service(url)))),
+        ("AWS_CA_BUNDLE", lambda url: asyncio.run(until_closed(call_aws(url)))),
         ("OTEL_EXPORTER_OTLP_CERTIFICATE", lambda url: export(OtlpProtocol.HTTP_PROTOBUF, url)),
         ("OTEL_EXPORTER_OTLP_CERTIFICATE", lambda url: export(OtlpProtocol.HTTP_JSON, url)),
     ],
