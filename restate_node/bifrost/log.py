@@ -183,6 +183,12 @@ class Bifrost:
         await self._keeper.edit(TrimLog(log, point))
         return point
 
+    async def drop_trimmed(self, log: LogId, trim_point: Lsn) -> None:
+        """Complete a trim that a log server has applied: drop the segments up to that LSN from the
+        chain. Raises LogUnavailable.
+        """
+        await self._keeper.edit(TrimLog(log, trim_point))
+
     async def trim_point(self, log: LogId) -> Lsn:
         """The highest trimmed LSN, 0 if nothing was trimmed. Raises UnknownLog, LogUnavailable."""
         point = INVALID_LSN

@@ -47,7 +47,7 @@ from restate_node.protocol.log.server_repair import (
 from restate_node.runtime.tasks import task_group
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
 from restate_node.types.log.chains import Logs, ReplicatedSegment
-from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
+from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, to_lsn
 from restate_node.types.messages.log import TrimLoglet
 from restate_node.types.nodes import StorageState
 
@@ -268,12 +268,24 @@ class ServerRepair:
                     point = LogletOffset(min(trim_point, work.end - 1))
                     trim = TrimLoglet(work.params.loglet_id, point, work.end)
                     _check(await self._server.trim(trim))
+                    if point == work.end - 1:
+                        await self._drop(work)
             except TargetFailed as failed:
                 self._halted = True
                 self.progress.refuse(str(failed))
             except RepairRefused as refused:
                 self.progress.refuse(str(refused))
             self.progress.loglets_done += 1
+
+    async def _drop(self, work: LogletWork) -> None:
+        """A log server without records cannot keep a trim point. If the peer that has it lost its
+        disk, too, the trimmed records would count as lost.
+        """
+        last = to_lsn(work.base_lsn, LogletOffset(work.end - 1))
+        try:
+            await self._bifrost.drop_trimmed(work.log, last)
+        except LogUnavailable as error:
+            raise RepairRefused(str(error)) from None
 
     def _restoration(self, work: LogletWork) -> LogletRestoration:
         nodes, progress = self._metadata.nodes.value, self.progress

@@ -34,6 +34,8 @@ from restate_node.types.messages.log import (
     Seal,
     Status,
     Store,
+    TrimLoglet,
+    Trimmed,
 )
 from restate_node.types.nodes import StorageState
 from tests.bifrost.log_world import LOG, Host, World, batch, tell
@@ -209,6 +211,26 @@ def test_trimmed_records_stay_trimmed() -> None:
         (loglet,) = (s.params.loglet_id for s in segments(host) if host.id in s.params.nodeset)
         info = await host.run(host.fabric.call(host.id, GetLogletInfo(loglet), LogletInfo))
         assert info.trim_point >= 5 and info.header.sealed
+
+    tell(story)
+
+
+def test_a_trim_that_only_one_peer_has_is_completed() -> None:
+    """Goal: the next lost disk does not take the only trim point with it. How: one log server trims
+    a whole segment, as in a trim that found no quorum.
+    """
+
+    async def story(world: World) -> None:
+        book = Book(world)
+        await book.write(10)
+        await book.next_segment()
+        await book.write(10)
+        first, peer = segments(book.host)[0], world.hosts[1]
+        trim = TrimLoglet(first.params.loglet_id, LogletOffset(10), LogletOffset(11))
+        assert (await peer.run(peer.fabric.call(peer.id, trim, Trimmed))).trim_point == 10
+        host = await lose(world, 3)
+        assert (await repair(host)).phase is RepairPhase.DONE
+        assert segments(host)[0].base_lsn == 11
 
     tell(story)
 
