@@ -40,6 +40,7 @@ from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
 )
 from restate_node.roles.worker.leader.observer import InvocationObserver
+from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.services import Headers
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
@@ -184,8 +185,8 @@ class InvocationRun:
         attempt = self.attempt = Attempt(self, destination, self._context)
         try:
             result = await attempt.drive(head)
-        except RunIsOver:
-            raise
+        except (RunIsOver, StoreDamaged):
+            raise  # Damage ends the term, and the next leader continues the run.
         except Exception as error:
             result = self._unexpected(error)
         finally:
