@@ -1,7 +1,7 @@
 """`python -m benchmarks.calls`: durable calls per second, and their latency.
 
-Each round starts new nodes. With `--vs`, the two servers take turns, and each ratio compares two
-figures of the same round. So a machine that becomes slower affects both sides.
+Each round starts new nodes. With `--vs`, both servers run and take turns, and each ratio compares
+two figures measured back to back. So a machine that becomes slower affects both sides.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import json
 import shlex
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
+from typing import Final
 
 from rich.table import Table
 
@@ -29,6 +30,7 @@ from benchmarks.common.host import host_facts
 from benchmarks.common.workplace import workplace
 from restate_node.runtime.real.loop import run
 
+WARM_UP_S: Final = 2.0
 COLUMNS = {
     "calls_per_s": ("calls/s", ",.0f"),
     "p50_ms": ("p50 ms", ".2f"),
@@ -88,10 +90,15 @@ async def measure(arguments: argparse.Namespace) -> list[Case]:
     cases = [Case(in_flight) for in_flight in arguments.in_flight]
     servers = {"ours": OUR_SERVER} | ({"theirs": arguments.vs} if arguments.vs else {})
     for number in range(1, arguments.rounds + 1):
-        for side, command in servers.items():
-            async with _server(arguments, command) as (ingress, process_ids):
-                await call_for(arguments.seconds, ingress, max(arguments.in_flight))  # warm-up
-                for case in cases:
+        async with AsyncExitStack() as stack:
+            running: list[tuple[str, str, Sequence[int]]] = []
+            for side, command in servers.items():
+                ingress, process_ids = await stack.enter_async_context(_server(arguments, command))
+                await call_for(WARM_UP_S, ingress, max(arguments.in_flight))
+                running.append((side, ingress, process_ids))
+            for case in cases:
+                # The speed of a machine changes within seconds, so no start lies between a pair.
+                for side, ingress, process_ids in running[:: 1 if number % 2 else -1]:
                     found = await call_for(arguments.seconds, ingress, case.in_flight, process_ids)
                     getattr(case, side).append(found)
                     place = f"round {number}/{arguments.rounds}, {side}, {case.in_flight} in flight"
