@@ -70,7 +70,7 @@ class ClusterFormat:
 
     def has(self, feature: Feature) -> bool:
         """Whether nodes may write the feature."""
-        return self() >= feature.since
+        return self._number() >= feature.since
 
 
 class FormatNow(ClusterFormat):

@@ -16,7 +16,7 @@ from enum import Enum
 from functools import lru_cache
 
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
-_CHARACTERS = bytes.maketrans(bytes(range(62)), _ALPHABET.encode())
+_PAIRS = tuple(high + low for high in _ALPHABET for low in _ALPHABET)
 _DIGIT = {character: value for value, character in enumerate(_ALPHABET)}
 _U64_BYTES, _U64_CHARACTERS = 8, 11
 _U128_BYTES, _U128_CHARACTERS = 16, 22
@@ -132,12 +132,12 @@ def _key_text(partition_key: bytes) -> str:
 
 
 def _encode(number: bytes, width_characters: int) -> str:
-    remaining = int.from_bytes(number, "little")
-    digits: list[int] = []
+    """Two digits at a time, because each call needs its id as text."""
+    remaining, text = int.from_bytes(number, "little"), ""
     while remaining:
-        digits.append(remaining % 62)
-        remaining //= 62
-    return bytes(digits)[::-1].translate(_CHARACTERS).decode().zfill(width_characters)
+        text = _PAIRS[remaining % (62 * 62)] + text
+        remaining //= 62 * 62
+    return text.lstrip("0").zfill(width_characters)
 
 
 def _decode(text: str, width_bytes: int) -> int:

@@ -24,8 +24,9 @@ class Transaction(Overlay):
     def put(self, mutations: Iterable[Mutation]) -> None:
         """Change rows; visible to reads at once."""
         for mutation in mutations:
-            self.changes[mutation.key] = mutation.value
-            self.size_bytes += len(mutation.key) + len(mutation.value or b"")
+            key, value = mutation.key, mutation.value
+            self.changes[key] = value
+            self.size_bytes += len(key) + len(value) if value else len(key)
 
     def mutations(self) -> list[Mutation]:
         """One mutation per changed row, in key order. This reads all rows of deleted ranges."""
