@@ -296,7 +296,7 @@ RAFT_SNAPSHOT_SIZE: Final = _METADATA.gauge(
     "restate_metadata_server_replicated_snapshot_size_bytes", "Size of the last Raft snapshot."
 )
 
-FORMER: Final = Topic("Former names, which the next release removes")
+FORMER: Final = Topic("Former names")
 FORMER_NODES: Final = FORMER.gauge(
     "restate_failure_detector_nodes", "Use `restate_failure_detector_nodes_total` instead.", "state"
 )
