@@ -70,19 +70,19 @@ class ClusterFormat:
 
     def has(self, feature: Feature) -> bool:
         """Whether nodes may write the feature."""
-        return self._number() >= feature.since
+        return self() >= feature.since
 
 
 class FormatNow(ClusterFormat):
     """`cluster_format` of the newest configuration, cheap enough to ask for each record."""
 
     def __init__(self, nodes: Callable[[], NodesConfiguration]) -> None:
-        super().__init__(self._of_newest)
+        super().__init__()
         self._nodes = nodes
         self._asked: NodesConfiguration | None = None
         self._format = int(Format.FIRST)
 
-    def _of_newest(self) -> int:
+    def __call__(self) -> int:
         nodes = self._nodes()
         if nodes is not self._asked:
             self._asked, self._format = nodes, cluster_format(nodes)
