@@ -278,8 +278,8 @@ class ServerRepair:
             self.progress.loglets_done += 1
 
     async def _drop(self, work: LogletWork) -> None:
-        """A log server without records cannot keep a trim point. If the peer that has it lost its
-        disk, too, the trimmed records would count as lost.
+        """A log server of an earlier release keeps no trim point beyond its records. If the only
+        peer that has it lost its disk, too, the trimmed records would count as lost.
         """
         last = to_lsn(work.base_lsn, LogletOffset(work.end - 1))
         try:

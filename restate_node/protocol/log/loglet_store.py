@@ -121,7 +121,9 @@ class AlreadySealed:
 
 @dataclass(frozen=True, slots=True)
 class PersistTrim:
-    """Write this, then answer OK. Records up to the trim point can be deleted afterwards."""
+    """Write this, sync, call `durable(trim_point + 1)`, then answer OK. Records up to the trim
+    point can be deleted afterwards.
+    """
 
     persist: PersistedLoglet
 
@@ -288,18 +290,22 @@ class LogletState:
         self.sealed = True
 
     def trim(self, trim: TrimLoglet) -> TrimDecision:
-        """Decide what to do with a trim. The trim point never passes the local tail, and never
-        moves back.
+        """Decide what to do with a trim. The trim point never moves back.
+
+        It may pass the local tail, as a jump does: trimmed records are committed, and this log
+        server no longer lacks them.
         """
         self.release(trim.known_global_tail)
         if trim.trim_point >= max(self.known_global_tail, self.local_tail):
             return Reject(Status.MALFORMED)
         if self.disabled:
             return Reject(Status.DISABLED)
-        point = min(trim.trim_point, self.local_tail - 1)
-        if point <= self.trim_point:
+        if trim.trim_point <= self.trim_point:
             return AlreadyTrimmed()
-        self.trim_point = LogletOffset(point)
+        if self._seal_pending and trim.trim_point >= self.staged_tail:
+            return Reject(Status.SEALING)  # nothing is staged behind a seal
+        self.trim_point = trim.trim_point
+        self.staged_tail = LogletOffset(max(self.staged_tail, trim.trim_point + 1))
         return PersistTrim(self.persisted())
 
     # ------------------------------------------------------------ answers

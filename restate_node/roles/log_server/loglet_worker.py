@@ -361,6 +361,9 @@ class LogletWorker:
 
     def _trim_written(self, trim_point: LogletOffset, reply: Reply, done: bool) -> None:
         if done:
+            self.state.durable(LogletOffset(trim_point + 1))
+            self._wake_in_flight_waiters()
+            self._wake_tail_waiters()
             self._delete_below(trim_point)
         status = Status.OK if done else Status.DISABLED
         reply(Trimmed(self.state.header(status), self.state.trim_point))

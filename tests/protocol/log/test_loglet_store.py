@@ -231,19 +231,40 @@ def test_durable_refuses_what_was_never_staged() -> None:
         (1, 3, PersistTrim, 3),
         (1, 4, PersistTrim, 4),
         (1, 5, Reject, 0),
-        (10, 9, PersistTrim, 4),
+        (10, 9, PersistTrim, 9),
         (10, 10, Reject, 0),
         (1, 0, AlreadyTrimmed, 0),
     ],
 )
 def test_trim(known: int, point: int, expected: type, trim_point: int) -> None:
-    """Goal: a trim stays within what is here. Method: table, local tail 5."""
+    """Goal: a trim stays within what is committed. Method: table, local tail 5."""
     state = loglet(staged=0)
     decision = state.trim(TrimLoglet(LOGLET, offset(point), offset(known)))
     assert isinstance(decision, expected)
     assert state.info().trim_point == trim_point
     again = state.trim(TrimLoglet(LOGLET, offset(min(point, 1)), offset(known)))
     assert isinstance(again, AlreadyTrimmed) or expected is Reject
+
+
+def test_a_trim_passes_the_local_tail() -> None:
+    """Goal: a log server that missed records can confirm their trim, so a trim needs no particular
+    node. Method: local tail 5, a trim up to 9, and then the next store.
+    """
+    state = loglet(staged=0)
+    state.trim(TrimLoglet(LOGLET, offset(9), offset(10)))
+    assert state.header().local_tail == 5, "answers contain only durable facts"
+    state.durable(offset(10))
+    assert state.header().local_tail == LogletState(LOGLET, state.persisted()).local_tail == 10
+    assert state.admit(store(10, 2), SEQUENCER, 0) == Admit(offset(10), offset(12))
+
+
+def test_a_trim_does_not_move_the_tail_behind_a_seal() -> None:
+    """Goal: a seal's answer covers all that is staged. Method: a trim while the seal is written."""
+    state = loglet(staged=0)
+    state.begin_seal(Seal(LOGLET, SEQUENCER))
+    assert state.trim(TrimLoglet(LOGLET, offset(9), offset(10))) == Reject(Status.SEALING)
+    state.seal_durable()
+    assert isinstance(state.trim(TrimLoglet(LOGLET, offset(9), offset(10))), PersistTrim)
 
 
 def test_trimmed_records_count_as_stored() -> None:
