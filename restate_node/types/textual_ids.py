@@ -132,11 +132,11 @@ def _key_text(partition_key: bytes) -> str:
 
 
 def _encode(number: bytes, width_characters: int) -> str:
-    """Two digits at a time, because each call needs its id as text."""
+    """Four digits at a time, because each call needs its id as text."""
     remaining, text = int.from_bytes(number, "little"), ""
     while remaining:
-        text = _PAIRS[remaining % (62 * 62)] + text
-        remaining //= 62 * 62
+        remaining, four = divmod(remaining, 62**4)
+        text = f"{_PAIRS[four // 62**2]}{_PAIRS[four % 62**2]}{text}"
     return text.lstrip("0").zfill(width_characters)
 
 

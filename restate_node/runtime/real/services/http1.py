@@ -207,7 +207,7 @@ class Http1Connection(asyncio.Protocol):
 
     def _request_head(self, stream: Http1Stream) -> bytes:
         head, uri = stream.head, self.peer.uri
-        host = next((value for name, value in head.headers if name == "host"), uri.authority)
+        host = dict(head.headers).get("host", uri.authority)
         lines = [f"{head.method} {head.path} HTTP/1.1", f"host: {host}"]
         lines += [f"{name}: {value}" for name, value in head.headers if name not in FRAMING]
         if self._chunked:
