@@ -74,6 +74,10 @@ class MetadataCache:
         self.schema: Watch[Schema] = Watch(Schema(INVALID_VERSION))
         self.newer: Watch[dict[MetadataKind, Newer]] = Watch({})
         """Newer versions that other nodes have announced."""
+        self.is_held = Watch(False)
+        """Whether the cluster is on hold."""
+        self.hold_listeners: list[Callable[[], None]] = []
+        """Called when that has changed, before any other task runs."""
         self.known_services = KnownServices()
         self._identity = Identity(cluster_name, 0, None)
         self._versions = MetadataVersions()
@@ -205,6 +209,7 @@ class MetadataCache:
             case NodesConfiguration():
                 self._versions = self._versions._replace(nodes_configuration=value.version)
                 self.nodes.set(value)
+                self._publish_hold(value.held_since_ms is not None)
             case Logs():
                 self._versions = self._versions._replace(logs=value.version)
                 self.logs.set(value)
@@ -214,6 +219,12 @@ class MetadataCache:
             case Schema():
                 self._versions = self._versions._replace(schema=value.version)
                 self.schema.set(value)
+
+    def _publish_hold(self, is_held: bool) -> None:
+        if is_held != self.is_held.value:
+            self.is_held.set(is_held)
+            for listener in self.hold_listeners:
+                listener()
 
     def _unreadable(self, blob: bytes, error: CodecError) -> Schema:
         """Keep the known schema, under the new version. Another server may have registered

@@ -37,6 +37,8 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("storage", "storage", "The databases on the disks of the nodes"),
     ("sql", "sql", "Query nodes, logs and partitions with SQL"),
     ("why", "why", "Decisions about a log or a partition, and what an invocation waits for"),
+    ("hold", "hold", "Stop all handlers and timers, until `release`"),
+    ("release", "release", "Let a cluster on hold run handlers again"),
     ("completions", "completions", "Shell completion of commands and options"),
     ("provision", "provision", "Turn new nodes into a cluster"),
 )
@@ -47,7 +49,7 @@ def build_app() -> typer.Typer:
     """The whole tool; nouns are loaded when they are chosen."""
     app = typer.Typer(
         cls=prefix_group(
-            {"ms": "metadata-server"},
+            {"ms": "metadata-server", "r": "replicated-loglet", "re": "replicated-loglet"},
             {name: f"{_COMMANDS}.{module}" for name, module, _ in NOUNS},
         ),
         help=(

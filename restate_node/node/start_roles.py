@@ -174,6 +174,7 @@ def start_worker(
     )
     partitions = PartitionManager(context, node.fabric.router, node.cache.partition_table)
     partitions.start()
+    node.cache.hold_listeners.append(partitions.follow_hold)
     return WorkerParts(partitions, snapshots)
 
 
@@ -202,7 +203,9 @@ def services_of(node: BareNode, calls: PartitionCalls) -> Services:
         node.memory,
         node.cluster_format,
         distance=calls.distance,
-        slots=Slots(running_max, node.shares.queued_runs_max, node.cache.schema),
+        slots=Slots(
+            running_max, node.shares.queued_runs_max, node.cache.schema, node.cache.is_held
+        ),
         meters=node.ports.meters,
         tracer=node.ports.tracer,
     )

@@ -46,6 +46,7 @@ class Feature(Enum):
     MOVED_SEGMENTS = Format.THIRD, "ended segments change their nodesets (`log.segment_moves`)"
     DETOURS = Format.THIRD, "probes of links, and calls through a third node (`fabric.relay`)"
     BOOKMARKS = Format.THIRD, "the last record of a producer (`protocol.partition.bookmark_table`)"
+    HOLD = Format.THIRD, "a cluster that runs no handlers (`NodesConfiguration.held_since_ms`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -194,6 +194,8 @@ class NodesConfiguration:
     features: tuple[str, ...] = ()
     origin: bytes | None = field(default=None, repr=False, compare=False)
     """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
+    held_since_ms: int | None = None
+    """Set while the cluster is on hold: no handler runs, and no timer fires. Since format 3."""
     _by_name: dict[str, Node] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -277,6 +279,10 @@ class NodesConfiguration:
     def removed(self, node_id: PlainNodeId, now_hlc: int | None) -> NodesConfiguration:
         """The next version, with a tombstone instead of this node."""
         return self._next({**self.nodes, node_id: TOMBSTONE}, now_hlc)
+
+    def held(self, since_ms: int | None) -> NodesConfiguration:
+        """The next version, on hold since that time. None releases the cluster."""
+        return replace(self, version=Version(self.version + 1), held_since_ms=since_ms)
 
     def _next(
         self, nodes: dict[PlainNodeId, Node | Tombstone], now_hlc: int | None

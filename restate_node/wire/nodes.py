@@ -75,6 +75,7 @@ class _NodesConfiguration(msgspec.Struct):
     cluster_fingerprint: int | None = None
     modified_at: U63 | UnsetType | None = UNSET
     features: list[str] = msgspec.field(default_factory=list[str])
+    held_since_ms: U63 | UnsetType = UNSET
 
 
 class _Release(msgspec.Struct):
@@ -124,6 +125,7 @@ def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
             name_lookup=dict(configuration.name_lookup),
             modified_at=UNSET if configuration.modified_at is None else configuration.modified_at,
             features=list(configuration.features),
+            held_since_ms=configuration.held_since_ms or UNSET,
         ),
         configuration.origin,
     )
@@ -139,6 +141,7 @@ def _build(shape: _NodesConfiguration, origin: bytes) -> NodesConfiguration:
         modified_at=shape.modified_at or None,
         features=tuple(shape.features),
         origin=origin,
+        held_since_ms=shape.held_since_ms or None,
     )
 
 

@@ -161,6 +161,16 @@ class PartitionManager:
             raise RpcFailure(RpcCode.NOT_READY, text)
         return running.processor
 
+    def follow_hold(self) -> None:
+        """Stop the attempts when a hold begins, and start the waiting runs when it ends."""
+        slots = self._context.services.slots
+        if not slots.is_held.value:
+            slots.release(())
+            return
+        for processor in self._processors().values():
+            with suppress(RpcFailure):  # it does not lead
+                processor.work.end_attempts()
+
     def _processors(self) -> Mapping[PartitionId, PartitionProcessor]:
         return {number: running.processor for number, running in self._running.items()}
 

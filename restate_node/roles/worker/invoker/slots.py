@@ -4,6 +4,8 @@ leads.
     running   a run holds a slot; services that wait for one take turns, and so do their invokers
     queued    the other runs; above the limit, leaders refuse new calls
 
+While the cluster is on hold, no run gets a slot.
+
 Invariant: no invoker waits for a service that may take a slot.
 
 Drives `protocol.invocation.slot_shares`.
@@ -25,7 +27,15 @@ OnFree: TypeAlias = Callable[[str], None]
 class Slots:
     """One per node. Invokers keep the count of queued runs."""
 
-    def __init__(self, running_max: int, queued_max: int, schema: Watch[Schema]) -> None:
+    def __init__(
+        self,
+        running_max: int,
+        queued_max: int,
+        schema: Watch[Schema],
+        is_held: Watch[bool] | None = None,
+    ) -> None:
+        """When a hold ends, the owner MUST call `release`."""
+        self.is_held = is_held or Watch(False)
         self.shares = SlotShares(running_max)
         self.queued_count = 0
         self._queued_max = queued_max
@@ -72,4 +82,6 @@ class Slots:
         return next((name for name in self._turns if self._may_take(self.holder(name))), None)
 
     def _may_take(self, holder: Holder) -> bool:
+        if self.is_held.value:
+            return False
         return self.shares.may_take(holder, is_only_service=self._schema.value.service_count <= 1)

@@ -6,6 +6,9 @@
 All timers are in the table. In memory are only the timers that were proposed and are not applied
 yet, so that none is proposed twice. A timer never fires early by the clock of the cluster.
 
+While the cluster is on hold, no timer fires. So schedules and rate limits continue afterwards as
+they do after an outage.
+
 For the timer of a schedule, the leader proposes its next step instead
 (`roles.worker.leader.schedules`).
 """
@@ -20,6 +23,7 @@ from restate_node.roles.worker.leader.schedules import Schedules
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.wal import FireTimer
 
@@ -38,8 +42,14 @@ class Timers:
     """Fires the timers during one term."""
 
     def __init__(
-        self, store: PartitionStore, term: Term, clock: Clock, schedules: Schedules
+        self,
+        store: PartitionStore,
+        term: Term,
+        clock: Clock,
+        schedules: Schedules,
+        is_held: Watch[bool],
     ) -> None:
+        self._is_held = is_held
         self._schedules = schedules
         self._store = store
         self._term = term
@@ -72,6 +82,8 @@ class Timers:
     async def run(self) -> None:
         """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
         while True:
+            if self._is_held.value:
+                await self._is_held.until(lambda is_held: not is_held)
             self._look.clear()
             pause_s = self._propose_due()
             try:

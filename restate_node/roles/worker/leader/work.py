@@ -85,7 +85,7 @@ class LeaderWork:
         self._services = services = context.services
         self._loop = asyncio.get_running_loop()
         self._schedules = Schedules(store, term, services)
-        self._timers = Timers(store, term, context.clock, self._schedules)
+        self._timers = Timers(store, term, context.clock, self._schedules, services.slots.is_held)
         self._outbox = Outbox(
             partition, store, term, context.log, services.partition_table, services.memory.pieces
         )
@@ -127,6 +127,11 @@ class LeaderWork:
         reason = f"partition {self._partition.id} is no longer led by this node"
         self.requests.close(reason)
         self._schedules.close(reason)
+
+    def end_attempts(self) -> None:
+        """End the term if a run has begun. The next term drops the late reports of its attempts."""
+        if self.invoker.begun():
+            self._term.over.set()
 
     def applied(self, effects: list[Effect]) -> None:
         """React to the effects of applied records."""

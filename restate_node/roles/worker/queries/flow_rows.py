@@ -112,6 +112,8 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
 
 def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord) -> str | None:
     if record.stage is Stage.INVOKED and (run := view.invoker.find(invocation)) is not None:
+        if view.services.slots.is_held.value:
+            return "`restatectl release`: the cluster is on hold"
         return _IN_THE_INVOKER.get(status_of_run(run))
     return waits_for(view.store, invocation, record)
 

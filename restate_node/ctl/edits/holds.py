@@ -1,0 +1,91 @@
+"""Puts a cluster on hold or releases it: one write of the nodes configuration, and then a wait
+until each worker has that version. A worker obeys in the same turn in which it gets it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from google.protobuf.empty_pb2 import Empty
+
+from restate_node.ctl.client.connection import Cluster
+from restate_node.ctl.command import Session
+from restate_node.ctl.edits.metadata_store import NODES, edit
+from restate_node.ctl.errors import CtlError
+from restate_node.ctl.output.render import Json, Report
+from restate_node.ctl.output.times import iso8601
+from restate_node.types.data_format import Feature, format_of
+from restate_node.types.ids import PlainNodeId, nodes_text
+from restate_node.types.nodes import NodesConfiguration, Role
+from restate_node.wire.pb.methods import NodeCtlSvc
+
+LOOK_S: Final = 0.1
+LOOKS_MAX: Final = 50
+ANSWER_MS_MAX: Final = 2000
+
+_TEXTS: Final = {
+    (True, True): "The cluster is on hold: no handler runs until `restatectl release`.",
+    (True, False): "The cluster is on hold already: `restatectl release` ends that.",
+    (False, True): "The cluster is released: handlers run again.",
+    (False, False): "The cluster is not on hold.",
+}
+"""By whether it is on hold now, and whether the command has changed that."""
+
+
+async def set_hold(session: Session, *, is_held: bool) -> Report:
+    """Safe to repeat. Raises CtlError."""
+    nodes = await session.cluster.nodes_configuration()
+
+    def change(present: NodesConfiguration | None) -> NodesConfiguration | None:
+        nonlocal nodes
+        nodes = present or nodes
+        if is_held == (nodes.held_since_ms is not None):
+            return None
+        if is_held:
+            _refuse_earlier_releases(nodes)
+        nodes = nodes.held(session.times.now_ms if is_held else None)
+        return nodes
+
+    has_changed = await edit(session.cluster, NODES, change)
+    unconfirmed = await _unconfirmed(session.cluster, nodes)
+    lines = [_TEXTS[is_held, has_changed]]
+    if unconfirmed:
+        lines.append(
+            f"Not confirmed by {nodes_text(unconfirmed)}: a node obeys as soon as it reaches the "
+            "cluster."
+        )
+    document: Json = {
+        "on_hold": is_held,
+        "since": None if nodes.held_since_ms is None else iso8601(nodes.held_since_ms),
+        "changed": has_changed,
+        "unconfirmed": list(unconfirmed),
+    }
+    return Report(document, tuple(lines))
+
+
+def _refuse_earlier_releases(nodes: NodesConfiguration) -> None:
+    members = nodes.members()
+    if earlier := [n.id for n in members if format_of(n.binary_version) < Feature.HOLD.since]:
+        raise CtlError(
+            f"the cluster is not on hold: the release of {nodes_text(earlier)} would go on running "
+            "handlers; upgrade all nodes first"
+        )
+
+
+async def _unconfirmed(cluster: Cluster, nodes: NodesConfiguration) -> list[PlainNodeId]:
+    """The workers that do not answer, or do not get this version within a few seconds."""
+    behind, silent = nodes.with_role(Role.WORKER), set[PlainNodeId]()
+    for _ in range(LOOKS_MAX):
+        idents = await cluster.ask_nodes(behind, NodeCtlSvc.GetIdent, Empty(), ANSWER_MS_MAX)
+        versions = {
+            node: ident.nodes_config_version
+            for node, ident in idents.items()
+            if not isinstance(ident, CtlError)
+        }
+        silent |= idents.keys() - versions.keys()
+        behind = [n for n in behind if versions.get(n.id, nodes.version) < nodes.version]
+        if not behind:
+            break
+        await asyncio.sleep(LOOK_S)
+    return sorted(silent.union(node.id for node in behind))
