@@ -29,6 +29,7 @@ from restate_node.roles.worker.snapshots.repository import (
 from restate_node.roles.worker.snapshots.taking import PartitionSnapshots
 from restate_node.runtime.ports import ObjectStore, StoreBusy
 from restate_node.runtime.real.disk import RealDisk
+from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.options.snapshots import SnapshotOptions
@@ -145,7 +146,7 @@ def _context(node: Node, options: SnapshotOptions) -> WorkerContext:
         tasks=node.tasks,
         clock=node.ports.clock,
         rng=Random(os.urandom(8)),
-        options=replace(node.options.worker, snapshots=options),
+        live_options=Watch(replace(node.options.worker, snapshots=options)),
         listeners=no_listeners,
         services=services_of(node, node.parts.calls),
     )

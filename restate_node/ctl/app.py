@@ -39,6 +39,7 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("why", "why", "Decisions about a log or a partition, and what an invocation waits for"),
     ("hold", "hold", "Stop all handlers and timers, until `release`"),
     ("release", "release", "Let a cluster on hold run handlers again"),
+    ("tokens", "tokens", "Tokens for the admin port and the ingress port"),
     ("completions", "completions", "Shell completion of commands and options"),
     ("provision", "provision", "Turn new nodes into a cluster"),
 )

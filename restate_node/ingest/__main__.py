@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import re
 import signal
 import sys
@@ -19,7 +20,7 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from restate_node import __version__
-from restate_node.ingest.cluster import CannotIngest, Cluster, open_channel
+from restate_node.ingest.cluster import TOKEN_VARIABLE, CannotIngest, Cluster, open_channel
 from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
 
@@ -52,6 +53,10 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         routes = [Route.parse(text, arguments.scope) for text in arguments.routes]
     except ValueError as error:
         parser.error(str(error))
+    try:
+        arguments.token = arguments.token_file or _token(os.environ.get(TOKEN_VARIABLE, ""))
+    except ValueError as error:
+        parser.error(f"{TOKEN_VARIABLE}: {error}")
     arguments.routes = {route.topic: route for route in routes}
     if len(arguments.routes) < len(routes):
         parser.error("a topic has two routes: run restate-ingest twice, with two groups")
@@ -85,7 +90,7 @@ async def _run(arguments: argparse.Namespace) -> None:
                 await stack.enter_async_context(open_channel(url, arguments.ca_file))
                 for url in arguments.ingress or [INGRESS_DEFAULT]
             ]
-            await consume(subscription, Cluster(channels))
+            await consume(subscription, Cluster(channels, arguments.token))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -110,6 +115,12 @@ def _parser() -> argparse.ArgumentParser:
         help=f"ingress of a node; repeatable ({INGRESS_DEFAULT})",
     )
     add("--ca-file", type=_checked(_pem), metavar="FILE", help="authorities for https://")
+    add(
+        "--token-file",
+        type=_checked(_token_in),
+        metavar="FILE",
+        help=f"holds a token with the role invoke (default: the variable {TOKEN_VARIABLE})",
+    )
     add("--scope", help="the scope of all routes that name none")
     add(
         "-X",
@@ -165,6 +176,18 @@ def _pem(path: str) -> bytes:
     if b"-----BEGIN" not in content:
         raise ValueError(f"{path} holds no certificates in PEM format")
     return content
+
+
+def _token(text: str) -> str:
+    if not re.fullmatch(r"[!-~]*", text.strip()):
+        raise ValueError("a token is one word in ASCII")
+    return text.strip()
+
+
+def _token_in(path: str) -> str:
+    if token := _token(Path(path).read_text(encoding="utf-8-sig")):
+        return token
+    raise ValueError(f"{path} is empty")
 
 
 def _property(text: str) -> tuple[str, str]:

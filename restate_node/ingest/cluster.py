@@ -16,6 +16,7 @@ from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)
 
+TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"
 PAUSE_S_MIN: Final = 0.1
 PAUSE_S_MAX: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 60.0
@@ -52,8 +53,10 @@ def open_channel(url: str, authorities: bytes | None = None) -> grpc.aio.Channel
 class Cluster:
     """The nodes to which this program may send."""
 
-    def __init__(self, channels: Sequence[grpc.aio.Channel]) -> None:
+    def __init__(self, channels: Sequence[grpc.aio.Channel], token: str | None = None) -> None:
         self._channels = channels
+        self.headers = (("authorization", f"Bearer {token}"),) if token else ()
+        """For each call."""
         self.streams = asyncio.Semaphore(STREAMS_MAX)
         self.keeps_bookmarks = True
         """As of the last answer. Release 0.2.0 and Restate's server keep none."""
@@ -79,7 +82,7 @@ class Cluster:
         while True:
             call = next(channels).unary_unary(LAST_RECORDS_PATH, encode, decode)
             try:
-                response = await call(request, timeout=ANSWER_TIMEOUT_S)
+                response = await call(request, timeout=ANSWER_TIMEOUT_S, metadata=self.headers)
             except grpc.aio.AioRpcError as error:
                 reason = reason_of(error)
                 if error.code() is grpc.StatusCode.UNIMPLEMENTED:
@@ -98,4 +101,6 @@ class Cluster:
 
 def reason_of(error: grpc.aio.AioRpcError) -> str:
     """Why a call has failed, in one line."""
-    return f"{error.code().name}: {error.details()}"
+    is_unknown = error.code() is grpc.StatusCode.UNAUTHENTICATED
+    hint = f" (restate-ingest reads it from {TOKEN_VARIABLE} or --token-file)" if is_unknown else ""
+    return f"{error.code().name}: {error.details()}{hint}"

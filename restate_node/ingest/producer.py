@@ -109,7 +109,7 @@ class Producer:
     async def _stream(self, channel: grpc.aio.Channel) -> str | None:
         """Returns why the stream has failed, or None. Raises CannotIngest, in a group."""
         encode, decode = pb.IngestionRequest.SerializeToString, pb.IngestionResponse.FromString
-        call: Call = channel.stream_stream(PATH, encode, decode)()
+        call: Call = channel.stream_stream(PATH, encode, decode)(metadata=self._cluster.headers)
         self._window_bytes, self._is_yielding = FIRST_WINDOW_BYTES, False
         async with task_group() as group:
             writing = group.create_task(self._write(call))

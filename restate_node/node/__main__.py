@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Sequence
+from functools import cache
 from typing import TYPE_CHECKING
 
 from restate_node import RESTATE_VERSION, __version__
@@ -30,15 +32,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     print_any_text()
     argv = list(sys.argv[1:] if arguments is None else arguments)
+    read_once = cache(read_text)
     try:
-        loaded = load_config(argv, os.environ, read_text, free_port=free_port)
+        loaded = load_config(argv, os.environ, read_once, free_port=free_port)
     except ConfigError as error:
         _fail(str(error))
         return EXIT_USAGE if isinstance(error, CommandLineError) else EXIT_FAILED
     if loaded.output is not None:
         save_documents_as_utf8()
         return _print(loaded.output, loaded.warnings)
-    return _run(loaded)
+    return _run(loaded, argv, read_once(loaded.path) if loaded.path else "")
 
 
 def _print(output: str, warnings: Sequence[str]) -> int:
@@ -52,15 +55,20 @@ def _print(output: str, warnings: Sequence[str]) -> int:
     return 0
 
 
-def _run(loaded: LoadedConfig) -> int:
+def _run(loaded: LoadedConfig, argv: Sequence[str], text: str) -> int:
+    """`text` is that of the configuration file."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # The node looks at its files when it can.
     prepare_imports()
     logger = _begin_log(loaded)
     from restate_node.node.process import StartError, run_process
+    from restate_node.node.reloading.reloader import ConfigFile
     from restate_node.runtime.real.loop import run
     from restate_node.types.options.choices import LogFormat
 
+    path = loaded.path or ""  # A pipe can be read only once.
+    file = ConfigFile(path, text, argv, dict(os.environ)) if os.path.isfile(path) else None
     try:
-        return run(run_process(loaded.options))
+        return run(run_process(loaded.options, file))
     except StartError as error:
         if loaded.options.log_format is not LogFormat.JSON:
             return _fail(str(error))

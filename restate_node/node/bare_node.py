@@ -17,6 +17,7 @@ from restate_node.node.disk_watch import DiskWatch
 from restate_node.node.fabric_setup import open_fabric
 from restate_node.node.marker import read_marker
 from restate_node.node.ports import Ports
+from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.cluster_format import FormatNow
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.memory_shares import MemoryShares
@@ -27,7 +28,6 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -41,8 +41,8 @@ class BareNode:
         MarkerError. `directory` is its name in error messages.
         """
         self.options = options
-        self.handler_defaults = HandlerDefaults.of(options)
-        """One object for all callers: the schema caches resolved handlers for each object."""
+        """Those of the start. `live` has the options that may change."""
+        self.live = LiveSettings(options, ports.clock, ports.meters)
         self.ports = ports
         self.tasks = TaskCenter()
         self.ready = Watch(False)

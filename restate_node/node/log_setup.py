@@ -6,7 +6,12 @@ import sys
 from collections.abc import Sequence
 
 from restate_node.runtime.log_filter import parse_log_filter
-from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
+from restate_node.runtime.telemetry import (
+    LineFormat,
+    change_filter,
+    configure,
+    log_uncaught_exceptions,
+)
 from restate_node.types.options.node import NodeOptions
 
 
@@ -17,3 +22,8 @@ def configure_log(options: NodeOptions) -> Sequence[str]:
     configure(LineFormat(options.log_format.value), log_filter, colours=colours)
     log_uncaught_exceptions()
     return complaints
+
+
+def change_log_filter(options: NodeOptions) -> None:
+    """Apply a reloaded `log-filter`."""
+    change_filter(parse_log_filter(options.log_filter)[0])

@@ -26,6 +26,7 @@ import structlog
 from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
+from restate_node.node.config.errors import ConfigError
 from restate_node.node.hash_child import DIRECTORY_VARIABLE, HASH_PROGRAM
 from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.marker import MarkerError
@@ -37,6 +38,8 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
+from restate_node.node.reloading.provider_keys import ProviderKeys
+from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
 from restate_node.node.serving.edges import grpc_handlers, node_ctl, pages
 from restate_node.node.serving.http_ports import admin_server, main_ingress_server
 from restate_node.node.serving.metrics import keep_sampling
@@ -66,7 +69,7 @@ from restate_node.runtime.real.objects.store import open_objects
 from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
-from restate_node.runtime.real.services.transport import open_services
+from restate_node.runtime.real.services.transport import RealServiceTransport, open_services
 from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.front import Front, FrontOptions
@@ -108,7 +111,7 @@ class StartError(Exception):
     """The process cannot start like this. The message is one line that says what to change."""
 
 
-async def run_process(options: NodeOptions) -> int:
+async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> int:
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
     plan = _plan(options)
     prepare_process(plan.main_bytes)
@@ -116,19 +119,25 @@ async def run_process(options: NodeOptions) -> int:
     for name, address in addresses.items():
         _check_free(name, address)
     try:
-        security = PortSecurity(options)
+        settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         node = _build(options, data_plane, plan)
-    except (CertificateError, IdentityKeyError, StoreError, MarkerError) as error:
+    except (CertificateError, ConfigError, IdentityKeyError, StoreError, MarkerError) as error:
         raise StartError(str(error)) from None
+    if options.checks_tokens:
+        node.live.apply(settings)
+    has_keys = _keep_reloading(node, file)
     serving = asyncio.Event()
-    watchdog = watch_process(node.tasks, node.ports.meters, security, plan.main_bytes, serving)
+    watchdog = watch_process(
+        node.tasks, node.ports.meters, node.live, security, plan.main_bytes, serving
+    )
+    security.warn_if_open(node.live)
     node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
     with ExitStack() as resources:
         sockets = _sockets(options, resources)
         await _serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         _stop_on_signals(node)
-        opening = _serve_clients(node, addresses, sockets, security, serving)
+        opening = _serve_clients(node, addresses, sockets, security, has_keys, serving)
         node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
         cause = await node.run()
     watchdog.stop()
@@ -230,12 +239,14 @@ async def _serve_clients(
     addresses: dict[str, ListenAddress],
     sockets: Mapping[str, Path],
     security: PortSecurity,
+    has_keys: asyncio.Event,
     serving: asyncio.Event,
 ) -> None:
     """Open the ports for clients when the node is ready: earlier, they could only reject requests.
     Log that the node is ready when they listen.
     """
     await node.ready.until(bool)
+    await has_keys.wait()
     structlog.contextvars.bind_contextvars(node=str(node.cache.me))
     servers: list[HttpServer] = []
     for name, build in CLIENT_PORTS:
@@ -283,6 +294,27 @@ def _stop_on_signals(node: Node) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         name = signal.Signals(number).name
         loop.add_signal_handler(number, node.tasks.request_shutdown, f"received {name}")
+
+
+def _keep_reloading(node: Node, file: ConfigFile | None) -> asyncio.Event:
+    """Follow the files, SIGHUP and the identity provider. The event is set when the provider was
+    asked once.
+    """
+    reloader, keys = Reloader(node.live, file), ProviderKeys(node.live, RealServiceTransport)
+    node.tasks.spawn(TaskKind.BACKGROUND, "reloader", reloader.run())
+    node.tasks.spawn(TaskKind.BACKGROUND, "provider keys", keys.run())
+    had_terminal = sys.stdout.isatty()
+
+    def hang_up() -> None:
+        """A terminal that closes sends the same signal. The node then has no log any more."""
+        if had_terminal and not sys.stdout.isatty():
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            node.tasks.request_shutdown("the terminal has closed")
+        else:
+            reloader.ask()
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, hang_up)
+    return keys.has_tried
 
 
 async def _announce(

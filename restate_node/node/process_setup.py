@@ -9,6 +9,8 @@ from typing import Final
 
 import structlog
 
+from restate_node.node.log_setup import change_log_filter
+from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.runtime.meters import Meters, Readings
@@ -67,17 +69,20 @@ def open_tracer(options: NodeOptions) -> Tracer | None:
 def watch_process(
     tasks: TaskCenter,
     meters: Meters,
+    live: LiveSettings,
     security: PortSecurity,
     memory_bytes: int,
     serving: asyncio.Event,
 ) -> LoopWatchdog:
-    """Start to watch the event loop, the memory and the certificates."""
+    """Start to watch the event loop, the memory, the log filter and the certificates."""
     watchdog = LoopWatchdog(partial(_report_stall, serving))
     watchdog.start()
     meters.readers.append(partial(_read_process, watchdog))
     tasks.spawn(TaskKind.BACKGROUND, "unused memory", return_unused(memory_bytes // 2))
-    if security.certificates is not None:
-        tasks.spawn(TaskKind.BACKGROUND, "certificates", security.certificates.refresh())
+    live.follow(change_log_filter)
+    if (certificates := security.certificates) is not None:
+        tasks.spawn(TaskKind.BACKGROUND, "certificates", certificates.refresh())
+        live.follow(lambda options: certificates.use(options.tls))
     return watchdog
 
 

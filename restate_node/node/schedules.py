@@ -17,7 +17,7 @@ def schedule_control(node: Node, rng: random.Random) -> ScheduleControl:
     """Create the schedule control of a node that is ready."""
 
     def handler(service: str, name: str, argument: bytes) -> ResolvedHandler:
-        found = node.cache.schema.value.handler(service, name, node.handler_defaults)
+        found = node.cache.schema.value.handler(service, name, node.live.handler_defaults.value)
         if found is None:
             raise InvalidSchedule(
                 f"no service {service!r} has a handler {name!r}: register its deployment first"

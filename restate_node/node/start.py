@@ -66,7 +66,7 @@ async def boot(node: BareNode) -> RunningNode:
         admin=start_roles.start_admin(node, me, membership, log),
         supervisor=start_roles.start_supervisor(node, membership, calls, contact),
     )
-    own = OwnRows(me, node.options, log.bifrost, opened and opened.server)
+    own = OwnRows(me, lambda: node.live.options, log.bifrost, opened and opened.server)
     node.fabric.router.on(ReadNodeRows, own.answer)
     membership.ready()
     return running

@@ -59,6 +59,7 @@ from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, Plain
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Role
+from restate_node.types.options.node import NodeOptions
 from restate_node.types.snapshots import BucketDestination, parse_destination
 from restate_node.wire import journal_codec, service_control
 
@@ -155,7 +156,7 @@ def start_worker(
         tasks=node.tasks,
         clock=membership.clock,
         rng=node.ports.stream(),
-        options=node.options.worker,
+        live_options=node.live.part(lambda options: options.worker),
         listeners=listeners,
         snapshots=snapshots,
         neighbours=Neighbours(
@@ -188,27 +189,35 @@ def _stop_leading(
 def services_of(node: BareNode, calls: PartitionCalls) -> Services:
     """What workers need to call services."""
     assert node.ports.services is not None, "a worker can call services"
-    running_max = node.options.worker.invoker.concurrent_invocations_limit
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
-        running_max = 0
+    slots = Slots(
+        _running_max(node.live.options),
+        node.shares.queued_runs_max,
+        node.cache.schema,
+        node.cache.is_held,
+    )
+    node.live.follow(lambda options: slots.resize(_running_max(options)))
     return Services(
         node.ports.services,
         node.cache.schema,
         node.cache.partition_table,
-        node.handler_defaults,
+        node.live.handler_defaults,
         node.options.worker.invoker,
         journal_codec,
         service_control,
         node.memory,
         node.cluster_format,
         distance=calls.distance,
-        slots=Slots(
-            running_max, node.shares.queued_runs_max, node.cache.schema, node.cache.is_held
-        ),
+        slots=slots,
         meters=node.ports.meters,
         tracer=node.ports.tracer,
     )
+
+
+def _running_max(options: NodeOptions) -> int:
+    worker = options.worker
+    return 0 if worker.disable_scheduler else worker.invoker.concurrent_invocations_limit
 
 
 def _snapshot_repository(node: BareNode, clock: Clock) -> SnapshotRepository | None:
@@ -318,8 +327,7 @@ def ingress_parts_of(
 ) -> IngressParts:
     """What an ingress in the main process needs."""
     return IngressParts(
-        options=node.options,
-        handler_defaults=node.handler_defaults,
+        live=node.live,
         cache=node.cache,
         calls=calls,
         clock=clock,

@@ -68,6 +68,7 @@ def configure(
         if line_format is LineFormat.JSON
         else _LineRenderer(colours=colours and line_format is LineFormat.PRETTY)
     )
+    own_class: Any = type("Logger", (_skipping_below(admitted),), {})
     structlog.configure(
         processors=[
             _Admission(admitted),
@@ -78,7 +79,7 @@ def configure(
             structlog.processors.format_exc_info,
             renderer,
         ],
-        wrapper_class=structlog.make_filtering_bound_logger(min(admitted.least, logging.CRITICAL)),
+        wrapper_class=own_class,
         logger_factory=partial(_Output, stream),
         cache_logger_on_first_use=True,
     )
@@ -86,6 +87,25 @@ def configure(
     logging.basicConfig(handlers=[_Libraries()], level=logging.ERROR, force=True)
     for name, level in admitted.levels.items():
         logging.getLogger(name).setLevel(level)
+
+
+def change_filter(admitted: LogFilter) -> None:
+    """Replace the filter of `configure`, also for the loggers in use. Otherwise, do nothing."""
+    config = structlog.get_config()
+    admission = config["processors"][0]
+    if not isinstance(admission, _Admission):
+        return
+    for name in admission.admitted.levels:
+        logging.getLogger(name).setLevel(logging.NOTSET if name else logging.ERROR)
+    admission.admitted = admitted
+    # Loggers keep their class, whose methods below the least level do nothing at no cost.
+    config["wrapper_class"].__bases__ = (_skipping_below(admitted),)
+    for name, level in admitted.levels.items():
+        logging.getLogger(name).setLevel(level)
+
+
+def _skipping_below(admitted: LogFilter) -> type:
+    return structlog.make_filtering_bound_logger(min(admitted.least, logging.CRITICAL))
 
 
 def log_uncaught_exceptions() -> None:
@@ -118,10 +138,10 @@ class _Admission:
     """Drops the lines that the filter does not admit."""
 
     def __init__(self, admitted: LogFilter) -> None:
-        self._admitted = admitted
+        self.admitted = admitted
 
     def __call__(self, logger: Any, method: str, event: EventDict) -> EventDict:
-        if not self._admitted.admits(logger.name, _LEVELS[method.upper()]):
+        if not self.admitted.admits(logger.name, _LEVELS[method.upper()]):
             raise structlog.DropEvent
         return event
 

@@ -74,6 +74,13 @@ INGRESS_CONNECTIONS_OPENED: Final = _INGRESS.counter(
 INGRESS_CONNECTIONS_CLOSED: Final = _INGRESS.counter(
     "restate_ingress_http_connection_dropped_total", "Connections of clients that ended."
 )
+ACCESS_REFUSALS: Final = _INGRESS.counter(
+    "restate_access_refusals_total",
+    "Requests without the needed token, role or secret, on any `port`. The result is `refused`, or "
+    "`reported` in the mode log.",
+    "port",
+    "result",
+)
 INGRESS_PROCESSES: Final = _INGRESS.gauge(
     "restate_ingress_processes", "Processes beside the main one that take connections of clients."
 )

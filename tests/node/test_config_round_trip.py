@@ -14,6 +14,7 @@ from restate_node.node.config.resolution import settle_retries
 from restate_node.node.config.text import toml_text
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import NodeLocation
+from restate_node.types.options.auth import NetworkOptions
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import Entry, Kind, Setting, mapped, walk
@@ -77,12 +78,15 @@ def some_options(rng: Random) -> NodeOptions:
 
     options = settle_retries(replace(mapped(NodeOptions(), drawn), listen_mode=ListenMode.TCP))
     raft, worker = options.metadata_server, options.worker
+    keys = {"jwks_url": "https://a/keys", "jwks_file": None, "algorithms": ("EdDSA",)}
+    jwt = replace(options.auth.jwt, issuer="ü", audience="#", **keys)
     return replace(
         options,
         metadata_server=replace(raft, raft_election_ticks=raft.raft_heartbeat_ticks + 1),
         worker=replace(worker, snapshots=replace(worker.snapshots, destination="s3://b/ü")),
         tls=replace(options.tls, cert_file="ü.pem", key_file="#.key", ca_files=("a b.pem",)),
         advertised_address="https://node-7:5122/",
+        auth=replace(options.auth, jwt=jwt, networks=NetworkOptions(read=("10.0.0.0/8", "::1"))),
         cluster_secret='"a secret" of some length',
     )
 

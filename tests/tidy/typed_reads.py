@@ -95,7 +95,7 @@ def _declared(names: Mapping[str, Classes], node: ast.ClassDef) -> Iterator[tupl
 
 
 def _annotated(names: Mapping[str, Classes], hint: ast.expr | None) -> Classes:
-    """The classes in a type hint: `X`, `X | None` or `Annotated[X, ...]`."""
+    """The classes in a type hint: `X`, `X | None`, `Annotated[X, ...]` or `Callable[[], X]`."""
     match hint:
         case ast.Name(name):
             return names.get(name, NONE)
@@ -103,6 +103,8 @@ def _annotated(names: Mapping[str, Classes], hint: ast.expr | None) -> Classes:
             return _annotated(names, left) | _annotated(names, right)
         case ast.Subscript(ast.Name("Annotated"), ast.Tuple([first, *_])):
             return _annotated(names, first)
+        case ast.Subscript(ast.Name("Callable"), ast.Tuple([ast.List([]), result])):
+            return _annotated(names, result)
         case _:
             return NONE
 
@@ -162,6 +164,8 @@ class _Function:
                 return NONE.union(*(self._known.attributes[owner, name] for owner in owners))
             case ast.Call(ast.Name(name)):
                 return self._names.get(name, NONE)
+            case ast.Call(ast.Attribute() as called, []):
+                return self._classes(called)
             case ast.BoolOp(_, values):
                 return NONE.union(*map(self._classes, values))
             case _:

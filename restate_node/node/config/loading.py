@@ -54,6 +54,7 @@ __all__ = ["CommandLineError", "ConfigError", "LoadedConfig", "load_config"]
 
 _DUMP_HEADER = "Effective configuration: defaults, file, variables and flags together."
 _MIGRATING = (Role.ADMIN, Role.METADATA_SERVER)
+_OF_ACCESS = ("auth.", "auth-mode", "admin.auth", "ingress.auth")
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +183,10 @@ def _check_tables(sources: _Sources) -> None:
 def _refuse(sources: _Sources) -> None:
     for reason in restate_keys.refusals(sources.written()):
         raise ConfigError(reason)
+    for key in sources.written():
+        # A warning is not enough: a misspelt key would leave a port open.
+        if key not in known_keys() and key.startswith(_OF_ACCESS):
+            raise ConfigError(f"{sources.origin(key)}: unknown key '{key}'{suggestion(key)}")
 
 
 # ---------------------------------------------------------------- values

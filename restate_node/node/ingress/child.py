@@ -14,12 +14,15 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+import msgspec
+
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.fabric.router import Reply
 from restate_node.node.fabric_setup import open_fabric
 from restate_node.node.ingress.measurements import ExportedMeters
 from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.reloading.live_settings import LiveSettings, Settings
 from restate_node.protocol.handshake import Identity
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.ports import Clock, Transport
@@ -27,7 +30,6 @@ from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.gossip import Leadership
@@ -59,14 +61,14 @@ class IngressProcess:
         self._cache = _ClientCache(options.cluster_name, ports.main_address)
         self._view = _NodeView(ports.clock)
         self._meters = ExportedMeters()
+        self.live = LiveSettings(options, ports.clock, self._meters)
         jitter = Random(ports.rng.getrandbits(64))
         self._fabric = open_fabric(options, ports.transport, self._cache, self.tasks, jitter)
         self._fabric.router.on(UpdateView, self._update)
         calls = PartitionCalls(self._cache, self._view, self._fabric)
         calls.start(self.tasks)
         self.parts = IngressParts(
-            options=options,
-            handler_defaults=HandlerDefaults.of(options),
+            live=self.live,
             cache=self._cache,
             calls=calls,
             clock=self._view,
@@ -93,7 +95,10 @@ class IngressProcess:
             self._fabric.hang_up(node.id, "the node counts as dead")
         self._fabric.reroute(view.detours)
         self._view.update(view)
-        reply(ViewUpdated(self._cache.versions(), self._meters.export()))
+        if view.settings:
+            self.live.apply(msgspec.msgpack.decode(view.settings, type=Settings))
+        lacks_key, self.live.lacks_key = self.live.lacks_key, False
+        reply(ViewUpdated(self._cache.versions(), self._meters.export(), lacks_key))
 
 
 class _ClientCache(MetadataCache):

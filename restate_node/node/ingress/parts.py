@@ -8,20 +8,19 @@ from random import Random
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tracing import Tracer
-from restate_node.types.execution.schema import HandlerDefaults
-from restate_node.types.options.node import NodeOptions
 
 
 @dataclass(frozen=True, slots=True)
 class IngressParts:
     """The main process and each ingress process have their own."""
 
-    options: NodeOptions
-    handler_defaults: HandlerDefaults
+    live: LiveSettings
+    """The options in force, and the gates."""
     cache: MetadataCache
     calls: PartitionCalls
     clock: Clock

@@ -70,7 +70,7 @@ async def _serve(inherited: Inheritance, options: NodeOptions, memory_bytes: int
     process = IngressProcess(options, ports)
     tasks, tls = process.tasks, security.clients_port("ingress")
     server = ingress_server(process.parts, None, tls=tls, sharing=PortSharing(inherited.requests))
-    watch_process(tasks, process.parts.meters, security, memory_bytes, server.started)
+    watch_process(tasks, process.parts.meters, process.live, security, memory_bytes, server.started)
     tasks.spawn(TaskKind.INGRESS, "ingress", server.run())
     await server.started.wait()
     tasks.spawn(TaskKind.CONTROL_PLANE, "main process", inherited.serve(data_plane, server.take))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from restate_node.access.gate import Gate
 from restate_node.node.ingress.parts import IngressParts
 from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.cluster_format import FormatNow
@@ -31,9 +32,9 @@ RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 """The space in a record for the parts of an invocation besides its argument, mostly headers."""
 
 
-def ingress_api(parts: IngressParts) -> Ingress:
-    """The ASGI application."""
-    options, rng = parts.options, parts.rng
+def ingress_api(parts: IngressParts, gate: Gate | None = None) -> Ingress:
+    """The ASGI application, by default behind the gate of the ingress port."""
+    live, options, rng = parts.live, parts.live.options, parts.rng
     cluster_format = FormatNow(lambda: parts.cache.nodes.value)
     record_limit = RecordLimit(options.bifrost.record_size_limit_bytes, cluster_format)
     concurrency_limit = options.worker.invoker.concurrent_invocations_limit
@@ -41,12 +42,12 @@ def ingress_api(parts: IngressParts) -> Ingress:
     def body_bytes_max() -> int:
         """A body travels in one record, beside the headers that came with it."""
         room_bytes = record_limit.bytes_max - RECORD_OVERHEAD_BYTES
-        return max(0, min(options.ingress.request_size_limit_bytes, room_bytes))
+        return max(0, min(live.options.ingress.request_size_limit_bytes, room_bytes))
 
     ingestion = IngestionContext(
-        options=options.ingress.ingestion_api,
+        options=lambda: live.options.ingress.ingestion_api,
         metadata=parts.cache,
-        handler_defaults=parts.handler_defaults,
+        handler_defaults=live.handler_defaults,
         calls=parts.calls,
         memory=parts.memory,
         clock=parts.clock,
@@ -58,7 +59,7 @@ def ingress_api(parts: IngressParts) -> Ingress:
     return Ingress(
         parts.cache.schema,
         InvocationClient(parts.calls, parts.clock, rng, cluster_format, concurrency_limit),
-        parts.handler_defaults,
+        live.handler_defaults,
         body_bytes_max,
         parts.memory,
         parts.no_room,
@@ -66,6 +67,7 @@ def ingress_api(parts: IngressParts) -> Ingress:
         meters=parts.meters,
         ingestion=IngestionService(ingestion),
         spans=None if parts.tracer is None else RequestSpans(parts.tracer, rng, cluster_format),
+        gate=gate or live.gates.ingress,
     )
 
 
@@ -77,14 +79,14 @@ def ingress_server(
     sharing: PortSharing | None = None,
 ) -> HttpServer:
     """The server, with the arguments of `HttpServer`."""
-    ingress, options = ingress_api(parts), parts.options.ingress
+    ingress, options = ingress_api(parts), parts.live.options.ingress
     limits = HttpServerOptions(
         requests_max=options.concurrent_api_requests_limit,
         http2_streams_max=options.http2_max_concurrent_streams,
         keep_alive_ms=options.keep_alive_timeout_ms,
         ping_interval_ms=options.ping_interval_ms,
         ping_timeout_ms=options.ping_timeout_ms,
-        drain_s=StopTimes.of(parts.options).requests_s,
+        drain_s=StopTimes.of(parts.live.options).requests_s,
     )
     server = HttpServer(
         "ingress",
@@ -97,6 +99,7 @@ def ingress_server(
         tls=tls,
         sharing=sharing,
     )
+    parts.live.follow(lambda new: server.limit_requests(new.ingress.concurrent_api_requests_limit))
     parts.meters.readers.append(lambda: _read_traffic(server))
     return server
 

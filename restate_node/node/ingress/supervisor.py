@@ -14,6 +14,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 import structlog
 
 from restate_node.cluster.partition_calls import LeaderView
@@ -47,6 +48,8 @@ class _Supervised:
     meters: ImportedMeters
     versions: MetadataVersions | None = None
     """Its metadata. None before its first answer."""
+    settings: int = 0
+    """The revision of its settings. It starts with the options of the node's start, and no keys."""
     answers: bool = False
     """Whether it confirmed the last view."""
     updating: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -82,12 +85,13 @@ class IngressSupervisor:
             self._tasks.spawn(TaskKind.INGRESS, f"ingress process {number}", self._keep(number))
 
     def ready(self) -> list[int]:
-        """The numbers of the processes that answer and know all registered services."""
-        schema = self._main.cache.versions().schema
+        """The numbers of the processes that answer and have the newest services and settings."""
+        schema, settings = self._main.cache.versions().schema, self._main.live.settings.revision
         return [
             number
             for number, child in self._children.items()
             if child.answers and child.versions and child.versions.schema == schema
+            if child.settings == settings
         ]
 
     def choose(self) -> int | None:
@@ -138,7 +142,7 @@ class IngressSupervisor:
 
     async def _inform(self, number: int, child: _Supervised) -> None:
         cache, clock = self._main.cache, self._main.clock
-        metadata = (cache.nodes, cache.partition_table, cache.schema)
+        metadata = (cache.nodes, cache.partition_table, cache.schema, self._main.live.settings)
         silent_s = 0.0
         while silent_s < SILENT_S_MAX:
             began_s = clock.monotonic()
@@ -153,7 +157,9 @@ class IngressSupervisor:
 
     async def _update(self, child: _Supervised) -> None:
         async with child.updating:
-            view = self._view(child.versions or MetadataVersions())
+            live = self._main.live
+            revision = live.settings.revision
+            view = self._view(child.versions or MetadataVersions(), child.settings != revision)
             try:
                 updated = await self._fabric.call(
                     child.process.address, view, ViewUpdated, timeout_s=ANSWER_TIMEOUT_S
@@ -162,10 +168,11 @@ class IngressSupervisor:
                 logger.debug("view not confirmed", reason=str(failure))
                 child.answers = False
                 return
-            child.answers, child.versions = True, updated.versions
+            child.answers, child.versions, child.settings = True, updated.versions, revision
+            live.lacks_key |= updated.lacks_key
             child.meters.add(updated.measurements)
 
-    def _view(self, known: MetadataVersions) -> UpdateView:
+    def _view(self, known: MetadataVersions, with_settings: bool) -> UpdateView:
         cache, clock = self._main.cache, self._main.clock
         assert cache.me is not None, "the node has joined"
         newer = [kind for kind in MetadataKind if cache.version_of(kind) > known.of(kind)]
@@ -180,6 +187,9 @@ class IngressSupervisor:
             detours=dict(self._fabric.detours),
             # If this process is interrupted between the two readings, no delay becomes shorter.
             clock_origin_ms=-clock.monotonic() * 1000 + clock.unix_ms(),
+            settings=msgspec.msgpack.encode(self._main.live.settings.value)
+            if with_settings
+            else b"",
         )
 
     def _read(self) -> Readings:

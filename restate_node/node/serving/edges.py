@@ -176,7 +176,8 @@ def admin_api(node: Node) -> AsgiApplication:
     return AdminApplication(
         AdminSources(
             about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
-            defaults=node.handler_defaults,
+            defaults=node.live.handler_defaults,
+            gate=node.live.gates.admin,
             nodes=node.cache.nodes,
             registry=registry,
             patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
@@ -202,7 +203,8 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             cluster=_admin(node).sources,
             activity=Activity(_query_engine(node), node.clock),
             clock=node.clock,
-            ingress=ingress_api(node.ingress_parts()),
+            gate=node.live.gates.admin,
+            ingress=ingress_api(node.ingress_parts(), node.live.gates.page_calls),
             admin_api=admin_api(node),
         )
     )

@@ -60,13 +60,15 @@ def admin_server(
     tls: TlsPort | None = None,
 ) -> HttpServer:
     """The port of the admin API, for a node that is ready."""
-    admin = node.options.admin
+    admin = node.live.options.admin
     limits = HttpServerOptions(
         requests_max=admin.concurrent_api_requests_limit,
         keep_alive_ms=admin.keep_alive_timeout_ms,
         drain_s=StopTimes.of(node.options).requests_s,
     )
     options = options_within(open_files_max() // ADMIN_PART, limits)
-    return HttpServer(
+    server = HttpServer(
         "admin API", admin_api_with_page(node), error_answer, address, socket_path, options, tls=tls
     )
+    node.live.follow(lambda new: server.limit_requests(new.admin.concurrent_api_requests_limit))
+    return server

@@ -43,7 +43,7 @@ class OwnRows:
     def __init__(
         self,
         me: GenerationalNodeId,
-        options: NodeOptions,
+        options: Callable[[], NodeOptions],
         bifrost: Bifrost,
         log_server: LogServer | None,
     ) -> None:
@@ -69,11 +69,11 @@ class OwnRows:
         reply(NodeRows([table.row(mine | values) for values in make()]))
 
     def _configuration(self) -> Values:
-        if self._options.disable_config_sql_table:
+        if self._options().disable_config_sql_table:
             return []
         return [
             {"key": key, "value": render(about, value).strip('"')}
-            for key, about, value in walk(without_secrets(self._options))
+            for key, about, value in walk(without_secrets(self._options()))
             if value is not None
         ]
 

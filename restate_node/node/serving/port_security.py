@@ -6,6 +6,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import structlog
+
+from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.peer_names import are_allowed
 from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
 from restate_node.runtime.real.sockets.certificates import Certificates
@@ -17,6 +21,8 @@ from restate_node.types.options.node import NodeOptions
 
 if TYPE_CHECKING:  # An ingress process does not load the libraries of the control plane.
     from restate_node.runtime.real.control_plane.application import IsAdmitted, RequestSender
+
+logger = structlog.get_logger(__name__)
 
 ANY_HOST: Final = ("0.0.0.0", "::", "")
 MONITORED: Final = ("/health", "/metrics")
@@ -69,6 +75,23 @@ class PortSecurity:
             and self._modes[name] is not TlsMode.REQUIRE
             and not (name == "fabric" and self._secret is not None and self._secret.is_required)
         ]
+
+    def warn_if_open(self, live: LiveSettings) -> None:
+        """Warn now, and when a reload leads to it, if this port leads around the tokens."""
+        was_open = False
+
+        def look(options: NodeOptions) -> None:
+            nonlocal was_open
+            if is_side_door_open(options) and not was_open:
+                logger.warning(
+                    "the port for nodes is open to anybody, although the others require tokens",
+                    address=options.bind_address,
+                    remedy="set cluster-secret or tls.require-client-auth",
+                )
+            was_open = is_side_door_open(options)
+
+        look(live.options)
+        live.follow(look)
 
     def admission(self, now_s: Callable[[], float]) -> IsAdmitted | None:
         """Decides which callers may use the control plane. None: every caller that TLS accepts."""

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import xxhash
 
+from restate_node.types.access import CALLER_HEADER
 from restate_node.types.execution.invocations import Header, Invocation, Retention, raw_id
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.execution.scopes import parse_limit_key, parse_scope
@@ -51,17 +52,27 @@ class _Destination(NamedTuple):
 class CallFactory:
     """Creates calls with the defaults of one stream. All methods raise StreamError or BadScope."""
 
-    def __init__(self, schema: Callable[[], Schema], options: HandlerDefaults, rng: Random) -> None:
+    def __init__(
+        self, schema: Callable[[], Schema], options: Callable[[], HandlerDefaults], rng: Random
+    ) -> None:
         self._schema = schema
         self._options = options
         self._rng = rng
         self._defaults = Defaults()
         self._headers: dict[str, Header] = {}
         self._last: tuple[object, _Destination] | None = None
+        self._caller: tuple[Header, ...] = ()
+        self._permit: Callable[[str], None] = lambda _: None
+
+    def set_caller(self, name: str | None, permit: Callable[[str], None]) -> None:
+        """`permit` gets the services of the following calls, and raises to end the stream."""
+        self._caller = () if name is None else (Header(CALLER_HEADER, name),)
+        self._permit, self._last = permit, None
 
     def set_defaults(self, defaults: Defaults) -> None:
         """Replace all defaults."""
         if defaults.service is not None:
+            self._permit(defaults.service)
             self._check_exists(defaults.service, defaults.handler)
         parse_scope(defaults.scope)
         self._defaults, self._headers = defaults, _passed_on(defaults.headers or {})
@@ -70,7 +81,7 @@ class CallFactory:
     def call(self, producer: bytes, record: Record, now_ms: int) -> Invocation:
         """The invocation for a record."""
         series = record.offset // OFFSETS_PER_BUCKET
-        inputs = self._schema(), producer, series, _address_of(record)
+        inputs = self._schema(), self._options(), producer, series, _address_of(record)
         if self._last is None or self._last[0] != inputs:
             self._last = inputs, self._destination(record, _bucket(producer, series))
         target, partition_key, uuid, idempotency_key, limit_key, retention = self._last[1]
@@ -109,7 +120,8 @@ class CallFactory:
         if service is None or name is None:
             text = "service or handler is missing: set both, in the record or in the defaults"
             raise StreamError(ErrorKind.BAD_REQUEST, text)
-        handler = self._schema().handler(service, name, self._options)
+        self._permit(service)
+        handler = self._schema().handler(service, name, self._options())
         if handler is None:
             raise self._not_found(f"{service}/{name}")
         if not handler.public:
@@ -138,7 +150,7 @@ class CallFactory:
             headers = headers | _passed_on({"traceparent": record.traceparent})
         if record.tracestate:
             headers = headers | _passed_on({"tracestate": record.tracestate})
-        return tuple(headers.values())
+        return tuple(headers.values()) + self._caller
 
 
 def _either(own: str | None, default: str | None) -> str | None:

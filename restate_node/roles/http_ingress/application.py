@@ -15,12 +15,13 @@ Invariants: each request gets exactly one response. The size of a body is limite
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, assert_never
 
 import structlog
 from msgspec.structs import replace
 
+from restate_node.access.gate import CHALLENGE, Denied, Gate, Visit
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.http_ingress.answers import (
     JSON,
@@ -48,6 +49,7 @@ from restate_node.roles.http_ingress.paths import (
     InvocationPath,
     NamedInBodyPath,
     RequestedInfo,
+    RequestPath,
     WorkflowRun,
     parse_path,
 )
@@ -66,6 +68,7 @@ from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import (
     NOT_FOUND,
@@ -114,7 +117,7 @@ class Ingress:
         self,
         schema: Watch[Schema],
         client: InvocationClient,
-        defaults: HandlerDefaults,
+        defaults: Watch[HandlerDefaults],
         body_bytes_max: Callable[[], int],
         memory: MemoryBudget,
         no_room: Callable[[], str | None] = lambda: None,
@@ -122,6 +125,8 @@ class Ingress:
         ingestion: IngestionService | None = None,
         spans: RequestSpans | None = None,
         cut_off: Callable[[], str | None] = lambda: None,
+        *,
+        gate: Gate,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
         this node accepts no new work, or None. `cut_off` returns why clients should use another
@@ -134,6 +139,7 @@ class Ingress:
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
         self._cut_off = cut_off
+        self._gate = gate
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
         self._spans = spans
@@ -156,9 +162,9 @@ class Ingress:
         if scope["type"] != "http":
             return
         if self._ingestion is not None and is_grpc(scope):
-            await self._ingestion.serve(scope["path"], GrpcCall(receive, send))
+            await self._ingestion.serve(scope, GrpcCall(receive, send), self._gate)
             return
-        request = IngressRequest(scope)
+        request = IngressRequest(scope, None if self._gate.is_idle else self._gate.visit(scope))
         began_s = self._metrics.admitted()
         with self._memory.share() as memory:
             try:
@@ -201,13 +207,16 @@ class Ingress:
         """`memory` is for the body of the request, and then for that of the answer."""
         if request.method == "OPTIONS":
             return _preflight(request)
-        path = parse_path(request.raw_path, self._type_of)
+        if request.visit is None:
+            path = parse_path(request.raw_path, self._type_of)
+        else:
+            path = self._permitted_path(request, request.visit)
         match path:
             case CallPath():
                 return await self._call(path, request, receive, memory)
             case InvocationPath():
                 _allow(request, "GET")
-                return await self._about(path, receive, memory)
+                return await self._about(path, request, receive, memory)
             case NamedInBodyPath():
                 _allow(request, "POST")
                 return await self._named_in_body(path, request, receive, memory)
@@ -221,9 +230,41 @@ class Ingress:
                 if (cut_off := self._cut_off()) is not None:
                     raise Refused(503, cut_off)
                 _check_room(self._no_room())
-                return json_answer(200, {"services": self._schema.value.service_names()})
+                return json_answer(200, {"services": self._services_for(request.visit)})
             case _:
                 assert_never(path)
+
+    # ------------------------------------------------------------ roles
+
+    def _permitted_path(self, request: IngressRequest, visit: Visit) -> RequestPath:
+        """Raises Denied, and what `parse_path` raises: but that tells which services exist."""
+        try:
+            path = parse_path(request.raw_path, self._type_of)
+        except Exception:
+            visit.require(AccessRole.INVOKE)
+            raise
+        if path.role is not None:
+            visit.require(path.role, path.service if isinstance(path, CallPath) else None)
+        return path
+
+    async def _is_in_reach(self, request: IngressRequest, invocation: RawInvocationId) -> bool:
+        """Raises Denied if the invocation belongs to a service that the caller may not invoke. Its
+        id is no secret, since many follow from keys. False if it cannot be checked because there is
+        no such invocation: one may begin at any moment.
+        """
+        visit = request.visit
+        if visit is None or not visit.is_limited:
+            return True
+        service = await answered(self._client.service_of(invocation))
+        visit.require(AccessRole.INVOKE, service)
+        return service is not None or not self._gate.is_enforcing
+
+    def _services_for(self, visit: Visit | None) -> Sequence[str]:
+        """The health page is open, but the names of the services are not."""
+        names = self._schema.value.service_names()
+        if visit is None or visit.may(AccessRole.READ):
+            return names
+        return [name for name in names if visit.may(AccessRole.INVOKE, name)]
 
     # ------------------------------------------------------------ calls
 
@@ -303,15 +344,19 @@ class Ingress:
         )
         memory.clear()
         if path.wanted is not RequestedInfo.ID:
-            return await self._about(InvocationPath(name, path.wanted), receive, memory)
+            return await self._about(InvocationPath(name, path.wanted), request, receive, memory)
         return json_answer(200, {"invocationId": id_text(self._invocation_of(name))})
 
     async def _about(
-        self, path: InvocationPath, receive: Receive, memory: Share
+        self, path: InvocationPath, request: IngressRequest, receive: Receive, memory: Share
     ) -> IngressResponse:
         invocation = self._invocation_of(path.invocation)
         id_field = id_header(invocation)
         wait = path.wanted is RequestedInfo.OUTCOME
+        if request.visit is not None and not isinstance(path.invocation, bytes):
+            request.visit.require(AccessRole.INVOKE, path.invocation.service)
+        if not await self._is_in_reach(request, invocation):
+            return _unknown(id_field, wait)
         attaching = self._client.fetch(invocation, memory, wait=wait)
         attached = await self._waiting.wait(attaching, id_field, receive)
         if path.wanted is RequestedInfo.STATUS and attached.status is not AttachStatus.NOT_FOUND:
@@ -354,7 +399,7 @@ class Ingress:
             case _:
                 target = attached.target
                 names = None if target is None else (target.service, target.handler)
-        known = None if names is None else self._schema.value.handler(*names, self._defaults)
+        known = None if names is None else self._schema.value.handler(*names, self._defaults.value)
         return None if known is None else known.output
 
     # ------------------------------------------------------------ awakeables
@@ -366,6 +411,8 @@ class Ingress:
             invocation, number = parse_awakeable_id(path.id)
         except MalformedMessage as error:
             raise Refused(400, f"bad awakeable id: {error}") from None
+        if not await self._is_in_reach(request, invocation):
+            return IngressResponse(202)
         with self._memory.share() as memory:
             rest = request.body(receive, self._body_bytes_max(), memory)
             body = await rest.read(self._client.piece_bytes if path.resolve else None)
@@ -388,7 +435,7 @@ class Ingress:
         return known.type
 
     def _handler(self, path: CallPath) -> ResolvedHandler:
-        handler = self._schema.value.handler(path.service, path.handler, self._defaults)
+        handler = self._schema.value.handler(path.service, path.handler, self._defaults.value)
         if handler is None:
             raise Refused(
                 404,
@@ -412,6 +459,9 @@ def _refused_for(error: Exception, request: IngressRequest) -> Refused:
     match error:
         case Refused():
             return error
+        case Denied():
+            challenge = ((CHALLENGE[0].encode(), CHALLENGE[1].encode()),)
+            return Refused(error.status, str(error), challenge if error.status == 401 else ())
         case BadPath():
             return Refused(error.status, str(error))
         case BadScope():

@@ -16,11 +16,13 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Final
 
 import structlog
 
+from restate_node.access.gate import Denied, Gate
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
@@ -29,10 +31,12 @@ from restate_node.protocol.ingestion.stream import IngestionStream
 from restate_node.roles.http_ingress.grpc_call import GrpcCall
 from restate_node.roles.http_ingress.last_records import serve_last_records
 from restate_node.roles.http_ingress.requests import ClientLeft
+from restate_node.runtime.asgi import Scope
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.schema import HandlerDefaults
@@ -68,9 +72,9 @@ MESSAGES_PER_TURN_MAX: Final = 512
 class IngestionContext:
     """What all streams of a node use."""
 
-    options: IngestionOptions
+    options: Callable[[], IngestionOptions]
     metadata: MetadataCache
-    handler_defaults: HandlerDefaults
+    handler_defaults: Watch[HandlerDefaults]
     calls: PartitionCalls
     memory: MemoryBudget
     clock: Clock
@@ -93,25 +97,25 @@ class IngestionService:
         """End all streams, because the node stops."""
         self._stopping.set()
 
-    async def serve(self, path: str, call: GrpcCall) -> None:
-        """Serve one call until it ends."""
-        context = self._context
+    async def serve(self, scope: Scope, call: GrpcCall, gate: Gate) -> None:
+        """Serve one call until it ends. All methods need the role invoke."""
+        context, path = self._context, scope["path"]
         with suppress(ClientLeft), context.memory.share() as memory:
             await call.begin()
-            if (refusal := self._refusal(path)) is not None:
+            if (refusal := _denial(gate, scope) or self._refusal(path)) is not None:
                 await call.end(*refusal)
                 return
             self._streams += 1
             try:
                 if path == PATH:
-                    await _Session(context, call, memory).run(self._stopping)
+                    await _Session(context, call, memory, gate, scope).run(self._stopping)
                 else:
                     await serve_last_records(call, memory, context.metadata, context.calls)
             finally:
                 self._streams -= 1
 
     def _refusal(self, path: str) -> tuple[StatusCode, str] | None:
-        options = self._context.options
+        options = self._context.options()
         if path not in (PATH, LAST_RECORDS_PATH):
             return StatusCode.UNIMPLEMENTED, f"this port serves only {PATH} and LastRecords"
         if options.disable:
@@ -131,20 +135,30 @@ class IngestionService:
 class _Session:
     """One stream."""
 
-    def __init__(self, context: IngestionContext, call: GrpcCall, memory: Share) -> None:
+    def __init__(
+        self, context: IngestionContext, call: GrpcCall, memory: Share, gate: Gate, scope: Scope
+    ) -> None:
         self._context = context
+        self._gate = gate
+        self._scope = scope
         self._call = call
         self._memory = memory
         bytes_max, schema, rng = context.message_bytes_max(), context.metadata.schema, context.rng
-        factory = CallFactory(lambda: schema.value, context.handler_defaults, rng)
+        self._factory = CallFactory(
+            lambda: schema.value, lambda: context.handler_defaults.value, rng
+        )
         self._requests = IngestionReader(bytes_max)
         self._stream = IngestionStream(
-            factory, rng.randbytes(PRODUCER_ID_BYTES), context.options.window_bytes_max, bytes_max
+            self._factory,
+            rng.randbytes(PRODUCER_ID_BYTES),
+            context.options().window_bytes_max,
+            bytes_max,
         )
         self._changes = Watch(self._stream)
         self._received = 0
         self._is_reading = True
         self._error: StreamError | None = None
+        self._denied: Denied | None = None
         self._logger = logger
 
     async def run(self, stopping: asyncio.Event) -> None:
@@ -170,7 +184,9 @@ class _Session:
         else:
             self._logger.info("ingestion stream failed", reason=str(error), offset=error.offset)
             await self._call.write(encode_error(error, committed))
-        if error is not None and error.kind.is_temporary:
+        if self._denied is not None:
+            await self._call.end(*_status(self._denied))
+        elif error is not None and error.kind.is_temporary:
             await self._call.end(StatusCode.UNAVAILABLE, str(error))
         else:
             await self._call.end(StatusCode.OK)
@@ -183,6 +199,8 @@ class _Session:
             await self._read_requests()
         except StreamError as error:
             self._error = error
+        except Denied as denied:
+            self._denied = denied
         self._is_reading = False
         self._changes.touch()
         while True:
@@ -218,6 +236,7 @@ class _Session:
 
     async def _pass_on(self) -> None:
         """Give all complete requests to the stream."""
+        self._check_caller()
         now_ms = self._context.clock.unix_ms()
         while (request := self._requests.next()) is not None:
             if isinstance(request, Start):
@@ -233,6 +252,12 @@ class _Session:
             elif self._received % MESSAGES_PER_TURN_MAX == 0:
                 await asyncio.sleep(0)
         self._changes.touch()
+
+    def _check_caller(self) -> None:
+        """Raises Denied. A stream may outlive its token, and the mode in which it began."""
+        visit = self._gate.visit(self._scope)
+        visit.require(AccessRole.INVOKE)
+        self._factory.set_caller(visit.name, partial(visit.require, AccessRole.INVOKE))
 
     @property
     def _held_bytes(self) -> int:
@@ -277,6 +302,19 @@ class _Session:
             await asyncio.sleep(BACKLOG_PAUSE_S)
         text = f"the backlog in partition {batch.partition} is full: check that the handlers run"
         raise StreamError(ErrorKind.UNAVAILABLE, text)
+
+
+def _denial(gate: Gate, scope: Scope) -> tuple[StatusCode, str] | None:
+    try:
+        gate.visit(scope).require(AccessRole.INVOKE)
+    except Denied as denied:
+        return _status(denied)
+    return None
+
+
+def _status(denied: Denied) -> tuple[StatusCode, str]:
+    code = StatusCode.UNAUTHENTICATED if denied.status == 401 else StatusCode.PERMISSION_DENIED
+    return code, str(denied)
 
 
 async def _fail_at(stopping: asyncio.Event) -> None:

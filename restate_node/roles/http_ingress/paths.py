@@ -14,6 +14,8 @@
 `/A/b/send` is either a send to handler `b` of a service, or a call of `send` on the object `b`. The
 type of the service in the schema decides.
 
+Each kind of path declares the role that it needs; None means that it is open to all.
+
 Keys are percent-decoded. Names are not, because they contain no character that needs encoding.
 Slashes at the start and end of a path are ignored: `/A/b/` is `/A/b`, because clients often join a
 base URL and a path with one slash too many.
@@ -24,12 +26,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 from urllib.parse import unquote_to_bytes
 
 import msgspec
 from msgspec.structs import replace
 
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
 from restate_node.types.execution.scopes import parse_scope
 from restate_node.types.execution.targets import ServiceType
@@ -76,6 +79,7 @@ class BadPath(Exception):
 class CallPath(msgspec.Struct, frozen=True, gc=False):
     """Run a handler. With `send`, do not wait for its outcome."""
 
+    role: ClassVar[AccessRole | None] = AccessRole.INVOKE
     service: str
     key: str | None
     handler: str
@@ -122,6 +126,7 @@ InvocationName: TypeAlias = RawInvocationId | IdempotentCall | WorkflowRun
 class InvocationPath:
     """A request about an invocation."""
 
+    role: ClassVar[AccessRole | None] = AccessRole.INVOKE
     invocation: InvocationName
     wanted: RequestedInfo
 
@@ -130,6 +135,7 @@ class InvocationPath:
 class NamedInBodyPath:
     """A request whose body names the invocation."""
 
+    role: ClassVar[AccessRole | None] = AccessRole.INVOKE
     wanted: RequestedInfo
 
 
@@ -137,6 +143,7 @@ class NamedInBodyPath:
 class AwakeablePath:
     """Complete an awakeable."""
 
+    role: ClassVar[AccessRole | None] = AccessRole.INVOKE
     id: str
     resolve: bool
 
@@ -144,6 +151,8 @@ class AwakeablePath:
 @dataclass(frozen=True, slots=True)
 class HealthPath:
     """Asks whether this node is ready, and for its services."""
+
+    role: ClassVar[AccessRole | None] = None
 
 
 _VERBS: Final = (

@@ -11,10 +11,12 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import parse_qsl
 
+from restate_node.access.gate import Visit
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
 from restate_node.runtime.asgi import WHOLE_BODY, Receive, Scope
 from restate_node.runtime.memory_budget import Share
+from restate_node.types.access import CALLER_HEADER
 from restate_node.types.durations import parse_duration_ms
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.scopes import parse_limit_key
@@ -54,10 +56,21 @@ class ClientLeft(Exception):
 class IngressRequest:
     """One request without its body."""
 
-    __slots__ = ("_parameters", "_query", "_scope", "call", "headers", "method", "raw_path")
+    __slots__ = (
+        "_parameters",
+        "_query",
+        "_scope",
+        "call",
+        "headers",
+        "method",
+        "raw_path",
+        "visit",
+    )
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, visit: Visit | None = None) -> None:
         self._scope = scope
+        self.visit = visit
+        """None while no port checks tokens."""
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()
         self._query: bytes = scope["query_string"]
@@ -117,7 +130,10 @@ class IngressRequest:
         if self._query:
             path += b"?" + self._query
         passed = [Header(_INGRESS_PATH, path.decode("latin-1"))]
-        for name, value in self._scope["headers"]:
+        visit = self.visit
+        if visit is not None and (caller := visit.name) is not None:
+            passed.append(Header(CALLER_HEADER, caller))
+        for name, value in self._scope["headers"] if visit is None else visit.headers:
             if name not in _NOT_PASSED_ON and not name.startswith((_RESERVED, b":")):
                 passed.append(Header(name.decode("latin-1"), _text(value)))
         return tuple(passed)

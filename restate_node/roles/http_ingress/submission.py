@@ -44,6 +44,7 @@ from restate_node.types.execution.large_values import (
 )
 from restate_node.types.execution.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
 from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.messages.invocations import (
     Attached,
@@ -54,6 +55,8 @@ from restate_node.types.messages.invocations import (
     NotifyInvocation,
     PieceRead,
     ReadPiece,
+    ReadRows,
+    Rows,
     SubmitInvocation,
     SubmitPiece,
     Submitted,
@@ -293,6 +296,16 @@ class InvocationClient:
         except TimeoutError:
             raise Unanswered("other large payloads use the memory of this node") from None
         return await self._attach(invocation, wait=wait)
+
+    async def service_of(self, invocation: RawInvocationId) -> str | None:
+        """None for an unknown invocation. Raises Unanswered."""
+        table = SYS_INVOCATION_STATUS
+        found = await self._calls.call(
+            partition_key_of_id(invocation),
+            lambda partition: ReadRows(partition, table.name, invocation=invocation, rows_max=1),
+            Rows,
+        )
+        return found.rows[0][table.names.index("target_service_name")] if found.rows else None
 
     async def notify(self, invocation: RawInvocationId, signal: Entry) -> None:
         """Send a signal to an invocation. Raises Unanswered."""

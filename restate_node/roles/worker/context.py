@@ -22,6 +22,7 @@ from restate_node.roles.worker.turn_budget import TurnBudget
 from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.watch import Watch
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -72,7 +73,7 @@ class WorkerContext:
     tasks: TaskCenter
     clock: Clock
     rng: random.Random
-    options: WorkerOptions
+    live_options: Watch[WorkerOptions]
     listeners: LeadershipListeners
     services: Services
     snapshots: SnapshotRepository | None = None
@@ -110,3 +111,8 @@ class WorkerContext:
     def __post_init__(self) -> None:
         object.__setattr__(self, "rules", RuleStore(self.metadata))
         object.__setattr__(self, "hasher", Hasher(self.disk, self.start_hash_process))
+
+    @property
+    def options(self) -> WorkerOptions:
+        """Those in force. A reload may change them, so keep no copy of a `reloaded` one."""
+        return self.live_options.value

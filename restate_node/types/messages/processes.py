@@ -34,6 +34,8 @@ class UpdateView(msgspec.Struct, frozen=True, array_like=True):
     """The third node for each peer whose link is broken."""
     clock_origin_ms: float
     """The time of the cluster at which the monotonic clock of the machine was 0."""
+    settings: bytes = b""
+    """`live_settings.Settings` in msgpack. Empty if the process has confirmed the newest."""
 
 
 class Measurements(msgspec.Struct, frozen=True, array_like=True):
@@ -50,3 +52,5 @@ class ViewUpdated(msgspec.Struct, frozen=True, array_like=True):
 
     versions: MetadataVersions
     measurements: Measurements
+    lacks_key: bool = False
+    """As in `LiveSettings`."""

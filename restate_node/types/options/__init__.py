@@ -5,7 +5,8 @@
 
 Names, keys and defaults are those of Restate, so that its configuration files work; only the word
 order of a name follows our house style (`attempts_max` is written `max-attempts`). Units stand in
-the names. Values never change after the start, and a component gets only its own class.
+the names. A component gets only its own class. Values never change after the start, unless they are
+marked `reloaded`.
 
 A default of `None` means "decided when the configuration is loaded" or "switched off"; each field
 says which.

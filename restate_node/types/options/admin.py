@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated
 
-from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.auth import PORT_AUTH_MODE
+from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.ports import (
     ADVERTISED_HOST,
     BIND_ADDRESS,
@@ -22,6 +23,7 @@ from restate_node.types.options.settings import (
     duration,
     flag,
     of_kind,
+    reloaded,
     text,
 )
 from restate_node.types.options.tls import PORT_MODE
@@ -39,8 +41,9 @@ class AdminOptions:
         str | None, of_kind(Kind.URL, "Where users reach it. Unset: made from bind-address.")
     ] = None
     tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
+    auth_mode: Annotated[AuthMode | None, reloaded(choice(PORT_AUTH_MODE, AuthMode))] = None
     keep_alive_timeout_ms: Annotated[int, duration(KEEP_ALIVE)] = 15 * MINUTE_MS
-    concurrent_api_requests_limit: Annotated[int, count(REQUESTS, minimum=1)] = 8192
+    concurrent_api_requests_limit: Annotated[int, reloaded(count(REQUESTS, minimum=1))] = 8192
     allowed_hosts: Annotated[
         tuple[str, ...],
         of_kind(Kind.TEXTS, "Other names of this API, such as a proxy's, for use by web pages."),

@@ -59,3 +59,11 @@ class TlsMode(Enum):
     ALLOW = "allow"
     PREFER = "prefer"
     REQUIRE = "require"
+
+
+class AuthMode(Enum):
+    """Whether a port asks for tokens, in the order of a rollout."""
+
+    OFF = "off"
+    LOG = "log"
+    REQUIRE = "require"

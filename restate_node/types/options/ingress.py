@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
-from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.auth import PORT_AUTH_MODE
+from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.networking import MESSAGE_LIMIT_KEY
 from restate_node.types.options.ports import (
     ADVERTISED_HOST,
@@ -26,6 +27,7 @@ from restate_node.types.options.settings import (
     duration,
     flag,
     of_kind,
+    reloaded,
     size,
     table,
     text,
@@ -59,8 +61,9 @@ class IngressOptions:
         str | None, of_kind(Kind.URL, "Where clients reach it. Unset: made from bind-address.")
     ] = None
     tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
+    auth_mode: Annotated[AuthMode | None, reloaded(choice(PORT_AUTH_MODE, AuthMode))] = None
     keep_alive_timeout_ms: Annotated[int, duration(KEEP_ALIVE)] = 15 * MINUTE_MS
-    concurrent_api_requests_limit: Annotated[int, count(REQUESTS, minimum=1)] = 8192
+    concurrent_api_requests_limit: Annotated[int, reloaded(count(REQUESTS, minimum=1))] = 8192
     ping_interval_ms: Annotated[
         int, duration("Pause between two pings to a client of HTTP/2.", "http2-keep-alive-interval")
     ] = 40 * SECOND_MS
@@ -72,8 +75,8 @@ class IngressOptions:
         int, count("Requests at a time on one connection of HTTP/2.", minimum=1)
     ] = 1000
     request_size_limit_bytes: Annotated[
-        int, size("Largest request body.", follows=MESSAGE_LIMIT_KEY)
+        int, reloaded(size("Largest request body.", follows=MESSAGE_LIMIT_KEY))
     ] = 32 * MEBIBYTE
-    ingestion_api: Annotated[IngestionOptions, table("Streams of records.")] = field(
+    ingestion_api: Annotated[IngestionOptions, reloaded(table("Streams of records."))] = field(
         default_factory=IngestionOptions
     )

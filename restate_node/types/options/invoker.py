@@ -15,6 +15,7 @@ from restate_node.types.options.settings import (
     duration,
     flag,
     of_kind,
+    reloaded,
     size,
     text,
 )
@@ -26,14 +27,19 @@ class InvokerOptions:
 
     inactivity_timeout_ms: Annotated[
         int,
-        duration(
-            "A silent invocation is asked to suspend after this time. 0s: at once.", minimum=0
+        reloaded(
+            duration(
+                "A silent invocation is asked to suspend after this time. 0s: at once.", minimum=0
+            )
         ),
     ] = MINUTE_MS
     abort_timeout_ms: Annotated[
         int,
-        duration(
-            "If it does not suspend within this further time, the attempt is aborted.", minimum=0
+        reloaded(
+            duration(
+                "If it does not suspend within this further time, the attempt is aborted.",
+                minimum=0,
+            )
         ),
     ] = 10 * MINUTE_MS
     connect_timeout_ms: Annotated[int, duration("Limit for opening a connection to a service.")] = (
@@ -101,7 +107,7 @@ class InvokerOptions:
         int, size("Largest message from a service.", follows=MESSAGE_LIMIT_KEY)
     ] = 32 * MEBIBYTE
     concurrent_invocations_limit: Annotated[
-        int, count("Invocations that run at a time on this node.", minimum=1)
+        int, reloaded(count("Invocations that run at a time on this node.", minimum=1))
     ] = 24_000
     eager_state_size_limit_bytes: Annotated[
         int,

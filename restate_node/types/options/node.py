@@ -8,8 +8,9 @@ from typing import Annotated
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.admin import AdminOptions
+from restate_node.types.options.auth import AuthOptions
 from restate_node.types.options.bifrost import BifrostOptions
-from restate_node.types.options.choices import ListenMode, LogFormat
+from restate_node.types.options.choices import AuthMode, ListenMode, LogFormat, TlsMode
 from restate_node.types.options.gossip import GossipOptions
 from restate_node.types.options.ingress import IngressOptions
 from restate_node.types.options.log_server import LogServerOptions
@@ -29,6 +30,7 @@ from restate_node.types.options.settings import (
     flag,
     of_kind,
     prefixed,
+    reloaded,
     size,
     table,
     text,
@@ -121,20 +123,23 @@ class NodeOptions:
         int,
         size("Caches and write buffers of RocksDB, at most; never above 1/16 of the free memory."),
     ] = 72 * MEBIBYTE
-    log_filter: Annotated[str, text("Least level to log, by component.")] = "warn,restate=info"
+    log_filter: Annotated[str, reloaded(text("Least level to log, by component."))] = (
+        "warn,restate=info"
+    )
     log_format: Annotated[LogFormat, choice("Format of log lines.", LogFormat)] = LogFormat.PRETTY
     log_disable_ansi_codes: Annotated[bool, flag("No colours in log lines.")] = False
     disable_config_sql_table: Annotated[
         bool, flag("Hide this node's configuration from SQL queries.")
     ] = False
     default_journal_retention_ms: Annotated[
-        int, duration("How long the journal of a completed invocation is kept.", minimum=0)
+        int,
+        reloaded(duration("How long the journal of a completed invocation is kept.", minimum=0)),
     ] = DAY_MS
     default_idempotency_retention_ms: Annotated[
-        int, duration("How long the result under an idempotency key is kept.", minimum=0)
+        int, reloaded(duration("How long the result under an idempotency key is kept.", minimum=0))
     ] = DAY_MS
     default_workflow_completion_retention_ms: Annotated[
-        int, duration("How long a completed workflow is kept.", minimum=0)
+        int, reloaded(duration("How long a completed workflow is kept.", minimum=0))
     ] = DAY_MS
     gossip: Annotated[GossipOptions, prefixed("The failure detector.")] = field(
         default_factory=GossipOptions
@@ -142,9 +147,9 @@ class NodeOptions:
     tracing: Annotated[TracingOptions, prefixed("Traces of invocations.")] = field(
         default_factory=TracingOptions
     )
-    default_retry_policy: Annotated[InvocationRetryOptions, table("Retries of invocations.")] = (
-        field(default_factory=InvocationRetryOptions)
-    )
+    default_retry_policy: Annotated[
+        InvocationRetryOptions, reloaded(table("Retries of invocations."))
+    ] = field(default_factory=InvocationRetryOptions)
     metadata_client: Annotated[
         MetadataClientOptions, table("How this node reaches the metadata servers.")
     ] = field(default_factory=MetadataClientOptions)
@@ -170,3 +175,20 @@ class NodeOptions:
     tls: Annotated[TlsOptions, table("Encrypted connections, on all ports.")] = field(
         default_factory=TlsOptions
     )
+    auth: Annotated[AuthOptions, reloaded(table("Tokens and roles, on the ports for clients."))] = (
+        field(default_factory=AuthOptions)
+    )
+
+    @property
+    def auth_modes(self) -> tuple[AuthMode, AuthMode]:
+        """Those of the admin port and of the ingress port."""
+        return self.admin.auth_mode or self.auth.mode, self.ingress.auth_mode or self.auth.mode
+
+    @property
+    def checks_tokens(self) -> bool:
+        return self.auth_modes != (AuthMode.OFF, AuthMode.OFF)
+
+    @property
+    def has_tls(self) -> bool:
+        modes = {self.tls.mode, self.admin.tls_mode, self.ingress.tls_mode}
+        return not modes <= {TlsMode.OFF, None}

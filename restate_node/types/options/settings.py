@@ -74,6 +74,8 @@ class Setting:
     """The word that users write for None."""
     follows: str | None = None
     """Key of another limit: it bounds this one, and is its default."""
+    is_reloaded: bool = False
+    """A running node applies a new value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,6 +84,11 @@ class Table:
 
     documentation: str
     prefix: bool = False
+    is_reloaded: bool = False
+    """As in `Setting`, for all values in it."""
+
+
+About = TypeVar("About", Setting, Table)
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +168,13 @@ def prefixed(documentation: str) -> Table:
     return Table(documentation=documentation, prefix=True)
 
 
+def reloaded(about: About) -> About:
+    """Mark an option that a running node applies. Its readers MUST take it from
+    `node.reloading.live_settings`.
+    """
+    return replace(about, is_reloaded=True)
+
+
 @cache
 def entries(options: type[Any]) -> tuple[Entry, ...]:
     """The described fields of an option class, in order; every field must be described."""
@@ -218,6 +232,17 @@ def secrets(options: object, path: tuple[str, ...] = ()) -> Iterator[str]:
             yield from secrets(getattr(options, entry.name), (*path, entry.key + between))
         elif entry.name in hidden:
             yield "".join((*path, entry.key))
+
+
+def reloaded_keys(options: object, prefix: str = "", *, are_all: bool = False) -> Iterator[str]:
+    """Dotted keys of the values that a running node applies."""
+    for entry in entries(type(options)):
+        is_reloaded = are_all or entry.about.is_reloaded
+        if isinstance(entry.about, Table):
+            inner = prefix + entry.key + ("-" if entry.about.prefix else ".")
+            yield from reloaded_keys(getattr(options, entry.name), inner, are_all=is_reloaded)
+        elif is_reloaded:
+            yield prefix + entry.key
 
 
 def without_secrets(options: Options) -> Options:

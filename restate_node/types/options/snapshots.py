@@ -6,7 +6,15 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from restate_node.types.options.retry import RetryOptions
-from restate_node.types.options.settings import SECOND_MS, count, duration, flag, table, text
+from restate_node.types.options.settings import (
+    SECOND_MS,
+    count,
+    duration,
+    flag,
+    reloaded,
+    table,
+    text,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,11 +27,11 @@ class SnapshotOptions:
     ] = None
     snapshot_interval_ms: Annotated[
         int | None,
-        duration("Minimum time between two snapshots. Unset: any time.", minimum=0),
+        reloaded(duration("Minimum time between two snapshots. Unset: any time.", minimum=0)),
     ] = None
     snapshot_interval_num_records: Annotated[
         int | None,
-        count("Minimum number of records between two snapshots. Unset: any number."),
+        reloaded(count("Minimum number of records between two snapshots. Unset: any number.")),
     ] = None
     from_peers: Annotated[
         bool, flag("Without a suitable snapshot, a replica gets its store from another replica.")

@@ -6,7 +6,16 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from restate_node.types.options.choices import TlsMode
-from restate_node.types.options.settings import HOUR_MS, Kind, choice, duration, flag, of_kind, text
+from restate_node.types.options.settings import (
+    HOUR_MS,
+    Kind,
+    choice,
+    duration,
+    flag,
+    of_kind,
+    reloaded,
+    text,
+)
 
 PORT_MODE = "TLS on this port. Unset: the mode in [tls]."
 SECRET = "At least 16 characters that all nodes and operators know, to keep others off bind-port."
@@ -26,15 +35,20 @@ class TlsOptions:
         ),
     ] = TlsMode.OFF
     cert_file: Annotated[
-        str | None, text("PEM file with the node's certificate, then those that signed it.")
+        str | None,
+        reloaded(text("PEM file with the node's certificate, then those that signed it.")),
     ] = None
-    key_file: Annotated[str | None, text("PEM file with the key of the certificate.")] = None
+    key_file: Annotated[str | None, reloaded(text("PEM file with the key of the certificate."))] = (
+        None
+    )
     ca_files: Annotated[
         tuple[str, ...],
-        of_kind(
-            Kind.TEXTS,
-            "PEM files with the authorities that sign certificates of nodes. Empty: those that "
-            "the system trusts.",
+        reloaded(
+            of_kind(
+                Kind.TEXTS,
+                "PEM files with the authorities that sign certificates of nodes. Empty: those that "
+                "the system trusts.",
+            )
         ),
     ] = ()
     require_client_auth: Annotated[

@@ -7,6 +7,10 @@ check its options against the same rules.
 
 from __future__ import annotations
 
+import re
+from ipaddress import ip_network
+
+from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import out_of_bounds, walk
@@ -17,7 +21,8 @@ SECRET_CHARACTERS_MIN = 16
 def validate(options: NodeOptions) -> list[str]:
     """One line for each violated bound or relation. Empty if the options are valid."""
     found = [out_of_bounds(key, about, value) for key, about, value in walk(options)]
-    return [problem for problem in found if problem] + _relations(options) + _tls(options)
+    bounds = [problem for problem in found if problem]
+    return bounds + _relations(options) + _tls(options) + _auth(options) + _networks(options)
 
 
 def _relations(options: NodeOptions) -> list[str]:
@@ -59,7 +64,7 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
 def _tls(options: NodeOptions) -> list[str]:
     """Check that ports with TLS have what they need, and that other nodes can reach this one."""
     tls, advertised = options.tls, options.advertised_address
-    if {tls.mode, options.admin.tls_mode, options.ingress.tls_mode} <= {TlsMode.OFF, None}:
+    if not options.has_tls:
         return []
     rules = [
         (tls.cert_file and tls.key_file, "[tls]: set cert-file and key-file"),
@@ -74,3 +79,41 @@ def _tls(options: NodeOptions) -> list[str]:
         ),
     ]
     return [line for holds, line in rules if not holds]
+
+
+def _auth(options: NodeOptions) -> list[str]:
+    auth, jwt = options.auth, options.auth.jwt
+    knows_callers = auth.tokens_file or jwt.is_on or auth.networks != NetworkOptions()
+    rules = [
+        (
+            knows_callers or not options.checks_tokens,
+            "[auth]: set tokens-file, [auth.jwt] or [auth.networks], or no caller can have a role",
+        ),
+        (not (jwt.jwks_url and jwt.jwks_file), "[auth.jwt]: set jwks-url or jwks-file, not both"),
+        (
+            jwt.issuer and jwt.audience if jwt.is_on else not (jwt.issuer or jwt.audience),
+            "[auth.jwt]: set issuer, audience, and jwks-url or jwks-file",
+        ),
+        (
+            jwt.jwks_url is None or re.fullmatch(r"https?://[^@/]+(/[!-~]*)?", jwt.jwks_url),
+            "auth.jwt.jwks-url: write a URL such as https://login.example.com/jwks.json",
+        ),
+        (
+            jwt.algorithms and set(jwt.algorithms) <= set(ALGORITHMS),
+            f"auth.jwt.algorithms: choose from {', '.join(ALGORITHMS)}",
+        ),
+    ]
+    return [line for holds, line in rules if not holds]
+
+
+def _networks(options: NodeOptions) -> list[str]:
+    problems: list[str] = []
+    for role, _, networks in walk(options.auth.networks):
+        for network in networks:
+            try:
+                ip_network(network)
+            except ValueError as error:
+                problems.append(
+                    f"auth.networks.{role}: {error}: write a network such as 10.0.0.0/8"
+                )
+    return problems

@@ -15,6 +15,7 @@ from restate_node.types.options.settings import (
     count,
     duration,
     flag,
+    reloaded,
     size,
     table,
 )
@@ -46,7 +47,7 @@ class WorkerOptions:
         ),
     ] = None
     trim_delay_interval_ms: Annotated[
-        int, duration("How long a log is kept after it became durable.", minimum=0)
+        int, reloaded(duration("How long a log is kept after it became durable.", minimum=0))
     ] = 10 * MINUTE_MS
     scrub_interval_ms: Annotated[
         int,

@@ -35,7 +35,7 @@ def record(offset: int, size_bytes: int = 10, **fields: Any) -> Record:
 
 def stream_after(*requests: Request, seed: int = 1) -> IngestionStream:
     rng = Random(seed)
-    factory = CallFactory(lambda: SCHEMA, HandlerDefaults(), rng)
+    factory = CallFactory(lambda: SCHEMA, HandlerDefaults, rng)
     stream = IngestionStream(factory, rng.randbytes(16), 128 * KIB, 1024 * KIB)
     for request in requests:
         stream.receive(request, now_ms=5)
@@ -154,10 +154,10 @@ def test_large_defaults_fill_the_stream() -> None:
 def test_a_record_inherits_nothing_from_its_neighbour() -> None:
     """Goal: the factory reuses a destination only if it fits. How: change each of its inputs."""
     schemas = [SCHEMA]
-    factory = CallFactory(lambda: schemas[-1], HandlerDefaults(), Random(1))
+    factory = CallFactory(lambda: schemas[-1], HandlerDefaults, Random(1))
     factory.set_defaults(START.defaults)
     for one in (record(0), record(1), record(256), record(257, idempotency_key="i"), record(258)):
-        alone = CallFactory(lambda: SCHEMA, HandlerDefaults(), Random(1))
+        alone = CallFactory(lambda: SCHEMA, HandlerDefaults, Random(1))
         alone.set_defaults(START.defaults)
         assert len({partition_key_of_id(f.call(b"p", one, 0).id) for f in (factory, alone)}) == 1
     factory.set_defaults(Defaults("Greeter", "greet", scope="s"))

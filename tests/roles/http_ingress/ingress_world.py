@@ -9,13 +9,16 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from restate_node.access.gate import Gate
 from restate_node.cluster.partition_calls import CallPatience, PartitionCalls
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.invocations import Invocation, Outcome, Success
 from restate_node.types.execution.schema import (
@@ -183,11 +186,12 @@ class Bench:
         self.ingress = Ingress(
             host.cache.schema,
             client,
-            HandlerDefaults(),
+            Watch(HandlerDefaults()),
             lambda: BODY_BYTES_MAX,
             self.memory,
             lambda: self.no_room,
             cut_off=lambda: self.cut_off,
+            gate=Gate("ingress", self.world.clock, Meters()),
         )
         self.lead(2)
 

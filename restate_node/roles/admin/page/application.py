@@ -9,7 +9,8 @@
     any other path               the admin API, which the page uses for everything else
 
 The routes below `/ui/api` are private to the page. They use POST because browsers then send
-`Origin`, which `rest.web_pages` checks. All addresses are relative, so a proxy may add a prefix.
+`Origin`, which `rest.web_pages` checks. Each is a row of `paths`, with its role. The files
+are open to all: they contain no data. All addresses are relative, so a proxy may add a prefix.
 """
 
 from __future__ import annotations
@@ -23,18 +24,23 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
+from restate_node.access.gate import Gate
+from restate_node.protocol.access.credentials import credentials_of
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.cluster_map import cluster_map
 from restate_node.roles.admin.page.files import file_response
 from restate_node.roles.admin.page.peers import AdminPeers
-from restate_node.roles.admin.rest.exchange import RequestRefused, answering, json_response, read
+from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.guard import audit, forbidden, guarded
+from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.roles.admin.rest.web_pages import HARMLESS_METHODS, PageRule
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.errors import QueryError
-from restate_node.runtime.asgi import AsgiApplication, Receive, Scope, Send
+from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
+from restate_node.types.access import AccessRole
 
 _ONLY_READS: Final = re.compile(r"(/v\d)?/query|/ui/api/(cluster|activity)")
 _SENT_HEADERS: Final = frozenset(
@@ -53,7 +59,9 @@ class PageSources:
     cluster: ClusterSources
     activity: Activity
     clock: Clock
+    gate: Gate
     ingress: AsgiApplication
+    """Behind a gate that takes the page's credentials, and removes them."""
     admin_api: AsgiApplication
 
 
@@ -67,6 +75,14 @@ class PageApplication:
     def __init__(self, sources: PageSources) -> None:
         self._sources = sources
         self._peers = AdminPeers(sources.node_name, sources.cluster)
+        read, invoke = AccessRole.READ, AccessRole.INVOKE
+        self.paths = [
+            AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
+            AdminPath("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
+            AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
+            AdminPath("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),
+        ]
+        self._handlers = {(one.method, one.path): guarded(one, sources.gate) for one in self.paths}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         answer = self._sources.admin_api
@@ -76,7 +92,9 @@ class PageApplication:
 
     async def _route(self, request: Request) -> AsgiApplication:
         if (objection := self._objection(request)) is not None:
-            return json_response(403, {"message": objection, "restate_code": None})
+            return forbidden(self._sources.gate, request.scope, objection)
+        if (handler := self._handlers.get((request.method, request.scope["path"]))) is not None:
+            return await handler(request)
         match request.method, request.scope["path"]:
             case "GET" | "HEAD", "/" if "text/html" in request.headers.get("accept", ""):
                 return RedirectResponse("ui/")
@@ -84,14 +102,6 @@ class PageApplication:
                 return RedirectResponse("ui/")
             case "GET" | "HEAD", str(path) if path.startswith("/ui/"):
                 return await self._file(request, path.removeprefix("/ui/"))
-            case "POST", "/ui/api/cluster":
-                return await self._cluster()
-            case "POST", "/ui/api/activity":
-                return await answering(self._activity)(request)
-            case "POST", "/ui/api/state-version":
-                return await answering(_state_version)(request)
-            case "POST", "/ui/api/send":
-                return self._send
             case _:
                 return self._sources.admin_api
 
@@ -112,7 +122,7 @@ class PageApplication:
         peers = () if name else (await self._peers.addresses()).values()
         return file_response(name or "index.html", request.headers.get("if-none-match"), peers)
 
-    async def _cluster(self) -> Response:
+    async def _cluster(self, _: Request) -> Response:
         sources, metadata = self._sources, self._sources.cluster.metadata
         state = await sources.cluster.collector.settled()
         nodes, table = metadata.nodes.value, metadata.partition_table.value
@@ -132,19 +142,38 @@ class PageApplication:
         except QueryError as error:
             raise RequestRefused(503, str(error)) from None
 
-    async def _send(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _send(self, request: Request) -> Response:
         """Pass the request to the ingress as a send. The ingress checks all of it."""
-        given = Request(scope).query_params
+        given, scope = request.query_params, request.scope
         segments = ["restate", *(["scope", given["scope"]] if "scope" in given else []), "send"]
-        segments += [given[name] for name in ("service", "key", "handler") if name in given]
+        target = [given[name] for name in ("service", "key", "handler") if name in given]
+        segments += target
+        audit(request, "/".join(target))
         path = "".join(f"/{quote(segment, safe='')}" for segment in segments)
         query = urlencode({"delay": given["delay"]}, quote_via=quote) if "delay" in given else ""
         rewritten = {
             "raw_path": path.encode(),
             "query_string": query.encode(),
-            "headers": [header for header in scope["headers"] if header[0] in _SENT_HEADERS],
+            "headers": [
+                *(header for header in scope["headers"] if header[0] in _SENT_HEADERS),
+                *credentials_of(scope["headers"]),
+            ],
         }
-        await self._sources.ingress({**scope, **rewritten}, receive, send)
+        return await _response_of(self._sources.ingress, {**scope, **rewritten}, request.receive)
+
+
+async def _response_of(application: AsgiApplication, scope: Scope, receive: Receive) -> Response:
+    """The whole response, which MUST be small. If the client has left, it is a 400."""
+    response = Response(status_code=400)
+
+    async def keep(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            response.status_code, response.raw_headers = message["status"], message["headers"]
+        else:
+            response.body = bytes(response.body) + message.get("body", b"")
+
+    await application(scope, receive, keep)
+    return response
 
 
 async def _state_version(request: Request) -> Response:

@@ -12,7 +12,8 @@
 Tools may put the version of the API that they use before a path: `/v3/deployments`. All supported
 versions get the same responses.
 
-Requests from foreign web pages are refused first (`rest.web_pages`).
+Requests from foreign web pages are refused first (`rest.web_pages`). Each path declares the role
+that it needs, and `rest.guard` checks it.
 
 Errors have a JSON body `{"message": …, "restate_code": …}`; an unknown path is a 404 without one.
 Everything that a client sends is bounded before it is read.
@@ -29,8 +30,9 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
-from starlette.routing import Route
+from starlette.routing import Match, Route
 
+from restate_node.access.gate import Gate
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.cluster import (
@@ -41,12 +43,11 @@ from restate_node.roles.admin.rest.cluster import (
 )
 from restate_node.roles.admin.rest.deployments import Deployments
 from restate_node.roles.admin.rest.exchange import (
-    ErrorAnswer,
     Handler,
     RequestRefused,
-    answering,
     json_response,
 )
+from restate_node.roles.admin.rest.guard import closed, forbidden, guarded
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
 from restate_node.roles.admin.rest.limits import LimitHandlers
 from restate_node.roles.admin.rest.paths import AdminPath, describe, paths_of
@@ -57,8 +58,10 @@ from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.nodes import NodesConfiguration
+from restate_node.types.options.choices import AuthMode
 
 _VERSIONED: Final = re.compile(r"/v([1-9])(/.*|$)")
 
@@ -68,7 +71,8 @@ class AdminSources:
     """What the API shows and changes."""
 
     about: About
-    defaults: HandlerDefaults
+    defaults: Watch[HandlerDefaults]
+    gate: Gate
     nodes: Watch[NodesConfiguration]
     registry: SchemaRegistry
     patcher: Patches
@@ -86,12 +90,13 @@ class AdminApplication:
     """The application."""
 
     def __init__(self, sources: AdminSources) -> None:
-        self._pages = _pages(sources)
+        description = AdminPath("GET", "/openapi", self._openapi, "Describe", role=AccessRole.READ)
+        self.paths = [*_pages(sources), description]
         handlers: dict[str, dict[str, Handler]] = {}
-        for page in self._pages:
-            handlers.setdefault(page.path, {})[page.method] = answering(page.handler)
+        for page in self.paths:
+            handlers.setdefault(page.path, {})[page.method] = guarded(page, sources.gate)
         routes = [_route(path, by_method) for path, by_method in handlers.items()]
-        routes.append(Route("/openapi", self._openapi))
+        self._gate = sources.gate
         self._version = sources.about.version
         self._page_rule = sources.page_rule
         self._starlette = Starlette(
@@ -99,23 +104,27 @@ class AdminApplication:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        found = _VERSIONED.fullmatch(scope.get("path", ""))
         objection = self._page_rule.objection(scope.get("method", "GET"), scope.get("headers", ()))
         if objection is not None:
-            refusal = json_response(403, ErrorAnswer(objection))
-            await refusal(scope, receive, send)
-            return
-        found = _VERSIONED.fullmatch(scope.get("path", ""))
-        if found is None:
-            await self._starlette(scope, receive, send)
-            return
-        if not ADMIN_API_VERSION_MIN <= int(found[1]) <= ADMIN_API_VERSION_MAX:
-            await _unsupported(int(found[1]))(scope, receive, send)
-            return
-        path = found[2] or "/"
-        await self._starlette({**scope, "path": path, "raw_path": path.encode()}, receive, send)
+            answer = forbidden(self._gate, scope, objection)
+        elif found and not ADMIN_API_VERSION_MIN <= int(found[1]) <= ADMIN_API_VERSION_MAX:
+            answer = closed(self._gate, scope) or _unsupported(int(found[1]))
+        else:
+            if found is not None:
+                path = found[2] or "/"
+                scope = {**scope, "path": path, "raw_path": path.encode()}
+            answer = self._refusal_if_unknown(scope) or self._starlette
+        await answer(scope, receive, send)
+
+    def _refusal_if_unknown(self, scope: Scope) -> Response | None:
+        routes = () if self._gate.mode is AuthMode.OFF else self._starlette.routes
+        if not routes or any(route.matches(scope)[0] is Match.FULL for route in routes):
+            return None
+        return closed(self._gate, scope)
 
     async def _openapi(self, _: Request) -> Response:
-        return json_response(200, describe(self._pages, self._version))
+        return json_response(200, describe(self.paths, self._version))
 
 
 def _route(path: str, handlers: Mapping[str, Handler]) -> Route:
@@ -147,21 +156,27 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
             "/query",
             sources.query or _no_queries,
             "Run a query in SQL",
+            role=AccessRole.READ,
             name="query",
             body=SqlQuery,
             answers={200: SqlRows},
             binary_type=ResultFormat.ARROW.value,
         ),
-        AdminPath("GET", "/subscriptions", cluster.no_subscriptions, "Use restate-ingest"),
-        AdminPath("POST", "/subscriptions", cluster.no_kafka, "Use restate-ingest"),
-        AdminPath("GET", "/subscriptions/{id}", cluster.no_kafka, "Use restate-ingest"),
-        AdminPath("DELETE", "/subscriptions/{id}", cluster.no_kafka, "Use restate-ingest"),
-        AdminPath("GET", "/kafka-clusters", cluster.no_kafka_clusters, "Use restate-ingest"),
-        AdminPath("POST", "/kafka-clusters", cluster.no_kafka, "Use restate-ingest"),
-        AdminPath("GET", "/kafka-clusters/{name}", cluster.no_kafka, "Use restate-ingest"),
-        AdminPath("PATCH", "/kafka-clusters/{name}", cluster.no_kafka, "Use restate-ingest"),
-        AdminPath("DELETE", "/kafka-clusters/{name}", cluster.no_kafka, "Use restate-ingest"),
+        _of_kafka("GET", "/subscriptions", cluster.no_subscriptions),
+        _of_kafka("POST", "/subscriptions", cluster.no_kafka),
+        _of_kafka("GET", "/subscriptions/{id}", cluster.no_kafka),
+        _of_kafka("DELETE", "/subscriptions/{id}", cluster.no_kafka),
+        _of_kafka("GET", "/kafka-clusters", cluster.no_kafka_clusters),
+        _of_kafka("POST", "/kafka-clusters", cluster.no_kafka),
+        _of_kafka("GET", "/kafka-clusters/{name}", cluster.no_kafka),
+        _of_kafka("PATCH", "/kafka-clusters/{name}", cluster.no_kafka),
+        _of_kafka("DELETE", "/kafka-clusters/{name}", cluster.no_kafka),
     ]
+
+
+def _of_kafka(method: str, path: str, handler: Handler) -> AdminPath:
+    role = AccessRole.READ if method == "GET" else AccessRole.ADMIN
+    return AdminPath(method, path, handler, "Use restate-ingest", role=role)
 
 
 async def _no_queries(_: Request) -> Response:

@@ -16,6 +16,7 @@ from starlette.responses import Response
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
 
 ADMIN_API_VERSION_MIN = 2
@@ -74,7 +75,7 @@ class ClusterPages:
         self._nodes = nodes
         self._no_room = no_room
 
-    @serves("GET /health", {200: None})
+    @serves("GET /health", {200: None}, role=None)
     async def health(self, _: Request) -> Response:
         """Ask whether this node takes new work."""
         # 503 while the node takes no new work. All other pages answer, to make room.
@@ -82,7 +83,7 @@ class ClusterPages:
             raise RequestRefused(503, reason)
         return Response()
 
-    @serves("GET /version", {200: Versions})
+    @serves("GET /version", {200: Versions}, role=AccessRole.READ)
     async def version(self, _: Request) -> Response:
         """Get the versions of server and API."""
         versions = Versions(
@@ -95,7 +96,7 @@ class ClusterPages:
         )
         return json_response(200, versions)
 
-    @serves("GET /cluster-health", {200: ClusterHealth})
+    @serves("GET /cluster-health", {200: ClusterHealth}, role=None)
     async def cluster_health(self, _: Request) -> Response:
         """List the members of the metadata store."""
         # 503 before there is a cluster.

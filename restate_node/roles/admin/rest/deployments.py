@@ -10,6 +10,7 @@ POST   /deployments/bulk-delete        the same for many, in one change of the r
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Awaitable
 from typing import Annotated, Any, Final, Literal, TypeVar
@@ -28,6 +29,7 @@ from restate_node.roles.admin.registry import (
     SchemaRegistry,
 )
 from restate_node.roles.admin.rest.exchange import RequestRefused, flag, json_response, read
+from restate_node.roles.admin.rest.guard import audit, visit_of
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.roles.admin.rest.view_types import (
     DeploymentView,
@@ -41,8 +43,11 @@ from restate_node.roles.admin.rest.views import (
 )
 from restate_node.runtime.service_addresses import parse_service_uri
 from restate_node.runtime.steps import run_steps
+from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.function_arns import is_arn, parse_function_arn, parse_role_arn
 from restate_node.types.execution.schema import Deployment, HandlerDefaults, HttpVersion
+from restate_node.types.options.settings import HIDDEN
 from restate_node.types.steps import mapped
 from restate_node.types.textual_ids import IdKind, parse_id
 from restate_node.wire.storage_codec import CodecError
@@ -123,12 +128,15 @@ class DeletedDeployments(msgspec.Struct):
 class Deployments:
     """The handlers."""
 
-    def __init__(self, registry: SchemaRegistry, defaults: HandlerDefaults) -> None:
+    def __init__(self, registry: SchemaRegistry, defaults: Watch[HandlerDefaults]) -> None:
         self._registry = registry
         self._defaults = defaults
 
     @serves(
-        "POST /deployments", {200: RegistrationView, 201: RegistrationView}, body=RegisterDeployment
+        "POST /deployments",
+        {200: RegistrationView, 201: RegistrationView},
+        body=RegisterDeployment,
+        role=AccessRole.ADMIN,
     )
     async def create_deployment(self, request: Request) -> Response:
         """Discover and register a deployment."""
@@ -138,6 +146,7 @@ class Deployments:
             raise RequestRefused(
                 422, "The request field 'uri', or 'arn', is missing: where is the deployment?"
             )
+        audit(request, _without_credentials(address), force=wanted.force, dry_run=wanted.dry_run)
         old_http = wanted.use_http_11 or is_arn(address)
         headers = _checked_headers(wanted.additional_headers or {}, old_http=old_http)
         role = _role(wanted, address)
@@ -153,24 +162,31 @@ class Deployments:
             )
         )
         deployment = registered.deployment
+        audit(request, deployment.id)
         return json_response(
             201 if registered.is_new else 200,
-            await run_steps(registration_view(deployment, self._defaults)),
+            await run_steps(registration_view(deployment, self._defaults.value)),
             {"location": f"deployments/{deployment.id}"},
         )
 
-    @serves("GET /deployments", {200: DeploymentList})
-    async def list_deployments(self, _: Request) -> Response:
+    @serves("GET /deployments", {200: DeploymentList}, role=AccessRole.READ)
+    async def list_deployments(self, request: Request) -> Response:
         """List all deployments."""
-        known = self._registry.schema.deployments.values()
+        known = [_shown(one, request) for one in self._registry.schema.deployments.values()]
         newest = sorted(known, key=lambda deployment: (deployment.created_at_ms, deployment.id))
         return json_response(200, DeploymentList(await run_steps(mapped(deployment_view, newest))))
 
-    @serves("POST /deployments/bulk-delete", {200: DeletedDeployments}, body=DeleteDeployments)
+    @serves(
+        "POST /deployments/bulk-delete",
+        {200: DeletedDeployments},
+        body=DeleteDeployments,
+        role=AccessRole.ADMIN,
+    )
     async def bulk_delete_deployments(self, request: Request) -> Response:
         """Delete several deployments."""
         wanted = await read(request, DeleteDeployments, mismatch=400)
         ids = [_checked_id(text) for text in dict.fromkeys(wanted.deployment_ids)]
+        audit(request, *ids)
         if ids and not wanted.force:
             raise _not_forced('"force": true')
         removed = await changing(self._registry.remove_existing(ids))
@@ -181,12 +197,17 @@ class Deployments:
         ]
         return json_response(200, DeletedDeployments(removed, failed))
 
-    @serves("GET /deployments/{deployment}", {200: DetailedDeploymentView})
+    @serves("GET /deployments/{deployment}", {200: DetailedDeploymentView}, role=AccessRole.READ)
     async def get_deployment(self, request: Request) -> Response:
         """Get a deployment with its services."""
-        return await self._detailed(self._find(request))
+        return await self._detailed(_shown(self._find(request), request))
 
-    @serves("PATCH /deployments/{deployment}", {200: DetailedDeploymentView}, body=UpdateDeployment)
+    @serves(
+        "PATCH /deployments/{deployment}",
+        {200: DetailedDeploymentView},
+        body=UpdateDeployment,
+        role=AccessRole.ADMIN,
+    )
     async def update_deployment(self, request: Request) -> Response:
         """Change the address or the headers of a deployment."""
         deployment = _deployment_id(request)
@@ -195,6 +216,9 @@ class Deployments:
         if wanted == UpdateDeployment(dry_run=wanted.dry_run):
             return await self._detailed(known)
         address, headers = _address(wanted), wanted.additional_headers
+        audit(
+            request, *([_without_credentials(address)] if address else ()), dry_run=wanted.dry_run
+        )
         old_http = known.http_version is HttpVersion.HTTP_11
         if wanted.use_http_11 is not None:
             old_http = wanted.use_http_11
@@ -211,7 +235,7 @@ class Deployments:
         registered = await changing(self._registry.update(deployment, change))
         return await self._detailed(registered.deployment)
 
-    @serves("DELETE /deployments/{deployment}", {202: None}, _FORCE)
+    @serves("DELETE /deployments/{deployment}", {202: None}, _FORCE, role=AccessRole.ADMIN)
     async def delete_deployment(self, request: Request) -> Response:
         """Delete a deployment."""
         deployment = _deployment_id(request)
@@ -221,7 +245,7 @@ class Deployments:
         return Response(status_code=202)
 
     async def _detailed(self, deployment: Deployment) -> Response:
-        view = await run_steps(detailed_deployment_view(deployment, self._defaults))
+        view = await run_steps(detailed_deployment_view(deployment, self._defaults.value))
         return json_response(200, view)
 
     def _find(self, request: Request) -> Deployment:
@@ -339,3 +363,16 @@ def _checked_headers(headers: dict[str, str], *, old_http: bool) -> dict[str, st
                 422, f"additional_headers: HTTP/2 does not allow the header {name!r}: leave it out"
             )
     return checked
+
+
+def _shown(deployment: Deployment, request: Request) -> Deployment:
+    """The headers of a deployment are mostly credentials. A reader could call it with them."""
+    if not deployment.additional_headers or visit_of(request).may(AccessRole.ADMIN):
+        return deployment
+    hidden = dict.fromkeys(deployment.additional_headers, HIDDEN)
+    return dataclasses.replace(deployment, additional_headers=hidden)
+
+
+def _without_credentials(address: str) -> str:
+    """Without a user, a password and a query."""
+    return re.sub(r"(?<=://)[^/]*@|\?.*", "", address)

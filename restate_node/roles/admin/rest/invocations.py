@@ -28,8 +28,10 @@ from starlette.responses import Response
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.execution.invocations import RawInvocationId, id_text, parse_id_text
 from restate_node.types.execution.schema import Deployment, Schema
@@ -126,6 +128,7 @@ class Invocations:
                 f"{one}/{verb}",
                 partial(self._act, action.control),
                 action.summary,
+                role=AccessRole.OPERATE,
                 name=action.name,
                 parameters=action.query,
                 answers=action.answers,
@@ -134,18 +137,31 @@ class Invocations:
         ]
         many = "/internal/invocations_batch_operations"
         actions += [
-            AdminPath("POST", f"{many}/{verb}", partial(self._act_on_many, action.control), verb)
+            AdminPath(
+                "POST",
+                f"{many}/{verb}",
+                partial(self._act_on_many, action.control),
+                verb,
+                role=AccessRole.OPERATE,
+            )
             for verb, action in _ACTIONS.items()
         ]
         mode = Parameter("mode", Literal["cancel", "kill", "purge"], "The default is cancel")
         return [
             *actions,
-            AdminPath("PATCH", one + "/{action}", _no_action, "Name the possible actions"),
+            AdminPath(
+                "PATCH",
+                one + "/{action}",
+                _no_action,
+                "Name the possible actions",
+                role=AccessRole.READ,
+            ),
             AdminPath(
                 "DELETE",
                 one,
                 self.terminate,
                 "Cancel, kill or purge, without learning the result",
+                role=AccessRole.OPERATE,
                 name="delete_invocation",
                 parameters=(mode,),
                 answers={202: None},
@@ -155,12 +171,14 @@ class Invocations:
     async def _act(self, control: Control, request: Request) -> Response:
         done = await self._perform(control, request.path_params["invocation"], request.query_params)
         if control is Control.RESTART_AS_NEW:
+            audit(request, new_id=_new_id(done))
             return json_response(200, Restarted(_new_id(done)))
         return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
 
     async def _act_on_many(self, control: Control, request: Request) -> Response:
         """Each invocation succeeds or fails on its own."""
         batch = await read(request, _Batch)
+        audit(request, *batch.invocation_ids)
         if len(batch.invocation_ids) > _BATCH_IDS_MAX:
             raise RequestRefused(400, f"send at most {_BATCH_IDS_MAX} invocations at once")
         options = {"deployment": batch.deployment} if batch.deployment else {}
@@ -179,6 +197,7 @@ class Invocations:
         answer: dict[str, list[object]] = {"succeeded": [], "failed": []}
         for kind, item in await asyncio.gather(*map(outcome, batch.invocation_ids)):
             answer[kind].append(item)
+        audit(request, failed=len(answer["failed"]))
         return json_response(200, answer)
 
     async def _perform(self, control: Control, text: str, options: _Options) -> Controlled:
@@ -205,6 +224,7 @@ class Invocations:
         control = _MODES.get(mode.lower())
         if control is None:
             raise RequestRefused(400, f"mode '{mode[:32]}' is none of cancel, kill, purge")
+        audit(request, mode=mode.lower())
         await self._control(ControlRequest(control, _invocation(request.path_params["invocation"])))
         return Response(status_code=202)
 

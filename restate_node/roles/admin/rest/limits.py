@@ -16,7 +16,9 @@ from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, R
 from restate_node.protocol.rule_slips import slip_in
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
 from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
+from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import serves
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.rules import Rule, parse_queue_id
 from restate_node.wire.storage_codec import CodecError
 
@@ -27,7 +29,7 @@ class LimitHandlers:
     def __init__(self, flow: FlowControl | None) -> None:
         self._flow = flow
 
-    @serves("PUT /limits/rules", {200: list[Rule]}, body=list[PutRule])
+    @serves("PUT /limits/rules", {200: list[Rule]}, body=list[PutRule], role=AccessRole.OPERATE)
     async def upsert_rules(self, request: Request) -> Response:
         """Create or replace rules, all or none."""
         rules = await read(request, list[dict[str, Any]])
@@ -36,22 +38,29 @@ class LimitHandlers:
                 raise RequestRefused(400, f"rule {at + 1} of the request: {slip}")
             await asyncio.sleep(0)  # a request may have thousands
         puts = converted(rules, list[PutRule])
+        audit(request, *(put.pattern for put in puts))
         with self._control() as flow:
             return json_response(200, await flow.put(puts))
 
-    @serves("POST /limits/rules/bulk-delete", {200: list[str]}, body=list[DeleteRule])
+    @serves(
+        "POST /limits/rules/bulk-delete",
+        {200: list[str]},
+        body=list[DeleteRule],
+        role=AccessRole.OPERATE,
+    )
     async def bulk_delete_rules(self, request: Request) -> Response:
         """Delete rules, and list the patterns that existed."""
         deletes = await read(request, list[DeleteRule])
+        audit(request, *(delete.pattern for delete in deletes))
         with self._control() as flow:
             return json_response(200, await flow.delete(deletes))
 
-    @serves("POST /vqueues/{id}/pause", {202: None})
+    @serves("POST /vqueues/{id}/pause", {202: None}, role=AccessRole.OPERATE)
     async def pause_vqueue(self, request: Request) -> Response:
         """Start no more invocations of a queue."""
         return await self._set_paused(request, True)
 
-    @serves("POST /vqueues/{id}/resume", {202: None})
+    @serves("POST /vqueues/{id}/resume", {202: None}, role=AccessRole.OPERATE)
     async def resume_vqueue(self, request: Request) -> Response:
         """Resume a paused queue."""
         return await self._set_paused(request, False)

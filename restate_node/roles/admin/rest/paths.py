@@ -19,9 +19,11 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler
+from restate_node.types.access import AccessRole
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 _JSON: Final = "application/json"
+_BEARER: Final = {"type": "http", "scheme": "bearer", "description": "Needed if [auth] is on."}
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
 
@@ -44,6 +46,8 @@ class AdminPath:
     handler: Handler
     summary: str
     _: KW_ONLY
+    role: AccessRole | None
+    """What a caller needs. None: the path is open to all. `rest.guard` checks it."""
     name: str | None = None
     """Of the method in generated clients; Restate's, if it has one. None: not in the document."""
     body: Any = None
@@ -55,7 +59,11 @@ class AdminPath:
 
 
 def serves(
-    request: str, answers: Mapping[int, Any], *parameters: Parameter, body: Any = None
+    request: str,
+    answers: Mapping[int, Any],
+    *parameters: Parameter,
+    role: AccessRole | None,
+    body: Any = None,
 ) -> Callable[[Method], Method]:
     """Declare a method as the handler of a request such as `GET /version`. Its name and docstring
     are the name and summary of the operation.
@@ -63,7 +71,12 @@ def serves(
 
     def declare(handler: Method) -> Method:
         row = partial(
-            AdminPath, *request.split(), answers=answers, parameters=parameters, body=body
+            AdminPath,
+            *request.split(),
+            role=role,
+            answers=answers,
+            parameters=parameters,
+            body=body,
         )
         vars(handler)["row"] = row
         return handler
@@ -95,7 +108,7 @@ def describe(paths: Iterable[AdminPath], version: str) -> dict[str, Any]:
         "openapi": "3.1.0",
         "info": {"title": "Admin API", "version": version},
         "paths": operations,
-        "components": {"schemas": components},
+        "components": {"schemas": components, "securitySchemes": {"token": _BEARER}},
     }
 
 
@@ -122,6 +135,8 @@ def _operation(path: AdminPath, schema_of: Mapping[Any, Any]) -> dict[str, Any]:
         "parameters": _parameters(path, schema_of),
         "responses": responses,
     }
+    if path.role is not None:
+        operation["security"] = [{"token": [path.role]}, {}]
     if path.body is not None:
         operation["requestBody"] = {"required": True, **content(path.body)}
     return operation

@@ -11,8 +11,10 @@ from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
+from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.schedule_documents import (
     NewSchedule,
     SchedulePage,
@@ -32,24 +34,33 @@ class ScheduleRoutes:
     def __init__(self, control: ScheduleControl) -> None:
         self._control = control
 
-    @serves("POST /schedules", {200: ScheduleView, 201: ScheduleView}, body=NewSchedule)
+    @serves(
+        "POST /schedules",
+        {200: ScheduleView, 201: ScheduleView},
+        body=NewSchedule,
+        role=AccessRole.OPERATE,
+    )
     async def create_schedule(self, request: Request) -> Response:
         """Create a schedule."""
-        view, is_new = await _answer(self._control.create(await read(request, NewSchedule)))
+        wanted = await read(request, NewSchedule)
+        audit(request, wanted.name)
+        view, is_new = await _answer(self._control.create(wanted))
         return json_response(201 if is_new else 200, view)
 
-    @serves("GET /schedules", {200: SchedulePage}, _FROM)
+    @serves("GET /schedules", {200: SchedulePage}, _FROM, role=AccessRole.READ)
     async def list_schedules(self, request: Request) -> Response:
         """List schedules, page by page."""
         first = request.query_params.get("from", "")
         return json_response(200, await _answer(self._control.page(first)))
 
-    @serves("GET /schedules/{schedule}", {200: ScheduleView})
+    @serves("GET /schedules/{schedule}", {200: ScheduleView}, role=AccessRole.READ)
     async def get_schedule(self, request: Request) -> Response:
         """Get a schedule."""
         return json_response(200, await _answer(self._control.get(_name(request))))
 
-    @serves("PUT /schedules/{schedule}", {200: ScheduleView}, body=NewSchedule)
+    @serves(
+        "PUT /schedules/{schedule}", {200: ScheduleView}, body=NewSchedule, role=AccessRole.OPERATE
+    )
     async def update_schedule(self, request: Request) -> Response:
         """Replace the definition of a schedule."""
         fields = definition_in(await read(request, dict[str, Any]))
@@ -59,23 +70,25 @@ class ScheduleRoutes:
             200, await _answer(self._control.update(converted(fields, NewSchedule)))
         )
 
-    @serves("DELETE /schedules/{schedule}", {204: None})
+    @serves("DELETE /schedules/{schedule}", {204: None}, role=AccessRole.OPERATE)
     async def delete_schedule(self, request: Request) -> Response:
         """Delete a schedule."""
         await _answer(self._control.delete(_name(request)))
         return Response(status_code=204)
 
-    @serves("POST /schedules/{schedule}/pause", {200: ScheduleView})
+    @serves("POST /schedules/{schedule}/pause", {200: ScheduleView}, role=AccessRole.OPERATE)
     async def pause_schedule(self, request: Request) -> Response:
         """Start no more runs."""
         return json_response(200, await _answer(self._control.pause(_name(request))))
 
-    @serves("POST /schedules/{schedule}/resume", {200: ScheduleView})
+    @serves("POST /schedules/{schedule}/resume", {200: ScheduleView}, role=AccessRole.OPERATE)
     async def resume_schedule(self, request: Request) -> Response:
         """Continue with the next moment."""
         return json_response(200, await _answer(self._control.resume(_name(request))))
 
-    @serves("POST /schedules/{schedule}/run-now", {202: ScheduleRun}, _ONCE)
+    @serves(
+        "POST /schedules/{schedule}/run-now", {202: ScheduleRun}, _ONCE, role=AccessRole.OPERATE
+    )
     async def run_schedule_now(self, request: Request) -> Response:
         """Add one run."""
         key = request.headers.get("idempotency-key")

@@ -17,6 +17,7 @@ from restate_node.protocol.schema_registration import ServiceChange
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.deployments import changing
 from restate_node.roles.admin.rest.exchange import RequestRefused, duration_ms, json_response, read
+from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.openapi import openapi_of
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.roles.admin.rest.view_types import DurationText, HandlerView, ServiceView
@@ -27,6 +28,8 @@ from restate_node.roles.admin.rest.views import (
     service_views,
 )
 from restate_node.runtime.steps import run_steps
+from restate_node.runtime.watch import Watch
+from restate_node.types.access import AccessRole
 from restate_node.types.execution.schema import Deployment, HandlerDefaults, Schema, Service
 from restate_node.types.execution.scopes import BadScope, parse_scope
 from restate_node.types.log.offsets import Lsn
@@ -87,7 +90,7 @@ class ServiceHandlers:
         self,
         registry: SchemaRegistry,
         patcher: Patches,
-        defaults: HandlerDefaults,
+        defaults: Watch[HandlerDefaults],
         ingress_endpoint: str | None,
     ) -> None:
         self._registry = registry
@@ -95,24 +98,28 @@ class ServiceHandlers:
         self._defaults = defaults
         self._ingress_endpoint = ingress_endpoint
 
-    @serves("GET /services", {200: ServiceList})
+    @serves("GET /services", {200: ServiceList}, role=AccessRole.READ)
     async def list_services(self, _: Request) -> Response:
         """List all services."""
         schema = self._registry.schema
         latest = [_known(schema, name) for name in schema.service_names()]
-        views = await run_steps(service_views(latest, self._defaults))
+        views = await run_steps(service_views(latest, self._defaults.value))
         return json_response(200, ServiceList(views))
 
-    @serves("GET /services/{service}", {200: ServiceView})
+    @serves("GET /services/{service}", {200: ServiceView}, role=AccessRole.READ)
     async def get_service(self, request: Request) -> Response:
         """Get a service with its handlers."""
         return json_response(200, self._view(*self._find(request)))
 
-    @serves("PATCH /services/{service}", {200: ServiceView}, body=ModifyService)
+    @serves(
+        "PATCH /services/{service}", {200: ServiceView}, body=ModifyService, role=AccessRole.ADMIN
+    )
     async def modify_service(self, request: Request) -> Response:
         """Change options of a service."""
         name: str = request.path_params["service"]
         wanted = await read(request, ModifyService)
+        given = msgspec.structs.asdict(wanted).items()
+        audit(request, fields=",".join(key for key, value in given if value is not None))
         change = ServiceChange(
             public=wanted.public,
             idempotency_retention_ms=_ms(wanted, "idempotency_retention"),
@@ -124,12 +131,12 @@ class ServiceHandlers:
         schema = await changing(self._registry.modify(name, change))
         return json_response(200, self._view(*_known(schema, name)))
 
-    @serves("GET /services/{service}/handlers", {200: HandlerList})
+    @serves("GET /services/{service}/handlers", {200: HandlerList}, role=AccessRole.READ)
     async def list_service_handlers(self, request: Request) -> Response:
         """List the handlers of a service."""
         return json_response(200, HandlerList(handler_views(*self._find(request))))
 
-    @serves("GET /services/{service}/handlers/{handler}", {200: HandlerView})
+    @serves("GET /services/{service}/handlers/{handler}", {200: HandlerView}, role=AccessRole.READ)
     async def get_service_handler(self, request: Request) -> Response:
         """Get a handler."""
         service_name: str = request.path_params["service"]
@@ -142,16 +149,19 @@ class ServiceHandlers:
             raise RequestRefused(404, text)
         return json_response(200, handler_view(deployment, service, handler))
 
-    @serves("GET /services/{service}/openapi", {200: dict[str, Any]})
+    @serves("GET /services/{service}/openapi", {200: dict[str, Any]}, role=AccessRole.READ)
     async def get_service_openapi(self, request: Request) -> Response:
         """Get the OpenAPI document for clients of a service."""
         _, service = self._find(request)
         return json_response(200, openapi_of(service, self._ingress_endpoint))
 
-    @serves("POST /services/{service}/state", {202: None}, body=ModifyState)
+    @serves(
+        "POST /services/{service}/state", {202: None}, body=ModifyState, role=AccessRole.OPERATE
+    )
     async def modify_service_state(self, request: Request) -> Response:
         """Replace the state of an object or a workflow."""
         wanted = await read(request, ModifyState)
+        audit(request, wanted.object_key, *filter(None, [wanted.scope]))
         try:
             scope = parse_scope(wanted.scope)
         except BadScope as bad:
@@ -180,7 +190,7 @@ class ServiceHandlers:
         return _known(self._registry.schema, request.path_params["service"])
 
     def _view(self, deployment: Deployment, service: Service) -> ServiceView:
-        return service_view(deployment, service, self._defaults)
+        return service_view(deployment, service, self._defaults.value)
 
 
 def _known(schema: Schema, name: str) -> tuple[Deployment, Service]:

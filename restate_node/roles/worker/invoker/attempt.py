@@ -300,7 +300,7 @@ class Attempt:
         if isinstance(meaning, Call):
             services, rng = self._context.services, self._context.rng
             schema = services.schema.value
-            callee = look_up(meaning, schema, services.defaults, services.distance, rng)
+            callee = look_up(meaning, schema, services.defaults.value, services.distance, rng)
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
     def _entries_read_at_suspension(self) -> int:

@@ -42,7 +42,7 @@ class Services:
     transport: ServiceTransport
     schema: Watch[Schema]
     partition_table: Watch[PartitionTable]
-    defaults: HandlerDefaults
+    defaults: Watch[HandlerDefaults]
     options: InvokerOptions
     journal: JournalCodec
     frames: ServiceCodec
@@ -77,7 +77,10 @@ class RunContext:
         self.timeouts = Timeouts(self.loop)
         self.destinations = Destinations(services.schema, services.defaults)
         self.session_options = SessionOptions(services.options.message_size_limit_bytes)
-        self.logs_attempts: bool = structlog.get_logger().is_enabled_for(logging.DEBUG)
+        self._logger = structlog.get_logger().bind()
+
+    def logs_attempts(self) -> bool:
+        return self._logger.is_enabled_for(logging.DEBUG)
 
 
 class Run(Protocol):

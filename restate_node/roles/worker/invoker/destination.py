@@ -122,17 +122,19 @@ class Destination:
 class Destinations:
     """Finds the destination of an attempt in the current schema."""
 
-    def __init__(self, schema: Watch[Schema], defaults: HandlerDefaults) -> None:
+    def __init__(self, schema: Watch[Schema], defaults: Watch[HandlerDefaults]) -> None:
         self._current = schema
-        self._defaults = defaults
+        self._current_defaults = defaults
+        self._defaults: HandlerDefaults = defaults.value
         self._schema = schema.value
         self._found: dict[tuple[str, str, Pinned | None], Destination] = {}
         """Destinations in `_schema`. The number of its handlers bounds them."""
 
     def find(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
         """The destination in the pinned deployment, or else in the latest one."""
-        if self._current.value is not self._schema:
-            self._schema, self._found = self._current.value, {}
+        schema, defaults = self._current.value, self._current_defaults.value
+        if schema is not self._schema or defaults is not self._defaults:
+            self._schema, self._defaults, self._found = schema, defaults, {}
         name = target.service, target.handler, pinned
         destination = self._found.get(name)
         if destination is None:

@@ -195,7 +195,7 @@ class InvocationRun:
             self.attempt = None
             self.server = attempt.server or self.server
             self._observer.attempt_ended(began_s, self._end)
-        if self._context.logs_attempts:
+        if self._context.logs_attempts():
             outcome = type(result).__name__.lower()
             logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
         if attempt.has_reported:
@@ -282,7 +282,8 @@ class InvocationRun:
         record = self._journal.read_record()
         target, pinned = record.target, record.pinned
         where = None if pinned is None else pinned.deployment
-        schema, defaults = self._context.services.schema.value, self._context.services.defaults
+        services = self._context.services
+        schema, defaults = services.schema.value, services.defaults.value
         handler = schema.handler(target.service, target.handler, defaults, where)
         retry = defaults.retry if handler is None else handler.retry
         return RetryPolicy(

@@ -47,6 +47,11 @@ class Slots:
         """Whether queued runs have used up their memory."""
         return self.queued_count >= self._queued_max
 
+    def resize(self, running_max: int) -> None:
+        """Runs above a lower limit continue."""
+        self.shares.limit = running_max
+        self.release(())
+
     def holder(self, service: str) -> Holder:
         deployment = self._schema.value.latest_deployment(service)
         return Holder(service, "" if deployment is None else deployment.id)

@@ -101,7 +101,9 @@ class Schedules:
     def _handler(self, record: ScheduleRecord) -> tuple[TargetKind, Retention]:
         """The handler's present properties, or the last known ones if it is not registered."""
         target, services = record.schedule.target, self._services
-        found = services.schema.value.handler(target.service, target.handler, services.defaults)
+        found = services.schema.value.handler(
+            target.service, target.handler, services.defaults.value
+        )
         if found is None or found.kind.service_type is not target.kind.service_type:
             return target.kind, record.retention
         return found.kind, found.retention()

@@ -295,7 +295,7 @@ def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
     index = read_notification(view.store, invocation, CompletionId(call.id_completion))
     notification = None if index is None else read_entry(view.store, invocation, index)
     callee = None if notification is None else journal_codec.invocation_id(notification)
-    schema, defaults = view.services.schema.value, view.services.defaults
+    schema, defaults = view.services.schema.value, view.services.defaults.value
     handler = schema.handler(call.service, call.handler, defaults)
     return Called(
         None if callee is None else RawInvocationId(callee),

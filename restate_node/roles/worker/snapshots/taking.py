@@ -91,14 +91,10 @@ class PartitionSnapshots:
         context: WorkerContext,
         repository: SnapshotRepository,
     ) -> None:
-        options = context.options.snapshots
         self._partition = partition
         self._store = store
         self._context = context
         self._repository = repository
-        self._policy = SnapshotPolicy(
-            options.snapshot_interval_ms, options.snapshot_interval_num_records
-        )
         self._jitter = context.rng.random()
         self._creating = asyncio.Lock()
         self._status: LatestSnapshot | None = None
@@ -154,7 +150,9 @@ class PartitionSnapshots:
             newest = NewestSnapshot(latest.min_applied_lsn, latest.created_at_ms)
         now_ms = self._context.clock.unix_ms()
         applied = self._store.applied
-        return is_due(self._policy, applied, newest, now_ms=now_ms, jitter=self._jitter)
+        options = self._context.options.snapshots
+        policy = SnapshotPolicy(options.snapshot_interval_ms, options.snapshot_interval_num_records)
+        return is_due(policy, applied, newest, now_ms=now_ms, jitter=self._jitter)
 
     async def _try_to_refresh(self) -> None:
         try:

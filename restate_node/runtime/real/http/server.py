@@ -199,6 +199,10 @@ class HttpServer:
         """The open connections whose protocol is known."""
         return len(self._http1.connections) + len(self._http2.connections)
 
+    def limit_requests(self, requests_max: int) -> None:
+        """Replace `HttpServerOptions.requests_max`."""
+        self._bounded.requests_max = requests_max
+
     def traffic(self) -> Traffic:
         """The traffic since the server started."""
         opened = self._front.handed_over_count
@@ -252,16 +256,16 @@ class _Bounded:
     ) -> None:
         self._application = application
         self._error_answer = error_answer
-        self._options = options
+        self.requests_max = options.requests_max
         self._requests = requests
         self.refused_count = 0
         self.answered_s = -math.inf
         """When the last request ended."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if not self._requests.enter(self._options.requests_max):
+        if not self._requests.enter(self.requests_max):
             self.refused_count += 1
-            text = f"more than {self._options.requests_max} requests at once: try again later"
+            text = f"more than {self.requests_max} requests at once: try again later"
             headers, body = self._error_answer(503, text)
             headers = [*headers, (b"retry-after", b"1")]
             await send({"type": "http.response.start", "status": 503, "headers": headers})

@@ -55,6 +55,11 @@ class Certificates:
             await asyncio.sleep(self._options.refresh_interval_ms / 1000)
             self.refresh_once()
 
+    def use(self, options: TlsOptions) -> None:
+        """Take these files from now on, and look at them at once."""
+        self._options = options
+        self.refresh_once()
+
     def refresh_once(self) -> None:
         """Load the files again if they have changed."""
         try:

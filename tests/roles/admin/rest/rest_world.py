@@ -7,12 +7,14 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
+from restate_node.access.gate import Gate
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
 from restate_node.roles.admin.rest.cluster import About
 from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.runtime.meters import Meters
 from restate_node.runtime.services import (
     EndpointAddress,
     Exchange,
@@ -23,6 +25,7 @@ from restate_node.runtime.services import (
     ResponseHead,
     ServiceUnreachable,
 )
+from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.log.offsets import Lsn
@@ -196,7 +199,8 @@ class Bench:
         self.application = AdminApplication(
             AdminSources(
                 about=About("1.7.12", "1.2.3", "http://ingress:8080/"),
-                defaults=HandlerDefaults(),
+                defaults=Watch(HandlerDefaults()),
+                gate=Gate("admin", StoppedClock(), Meters(), is_for_page=True),
                 nodes=self.cache.nodes,
                 registry=registry,
                 patcher=self.patches,

@@ -1,0 +1,94 @@
+"""The audit trail: one log event for each change, and a bounded number of them for refusals.
+
+    audit   who=ada from=10.0.0.7 what=kill_invocation target=inv_1… result=ok via=admin-api
+
+The events have the same fields on all ports, and never contain a token or a payload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+
+from restate_node.protocol.access.principals import Denial
+from restate_node.protocol.access.refusals import RefusalLines
+from restate_node.runtime.asgi import Scope
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.ports import Clock
+from restate_node.types import metrics
+
+logger = structlog.get_logger(__name__)
+
+TEXT_CHARACTERS_MAX: Final = 512
+TARGETS_MAX: Final = 1000
+"""As many as one request may name invocations."""
+
+
+def address_of(scope: Scope) -> str:
+    """The address of the client, or `socket` for the unix socket."""
+    client: tuple[str, int] | None = scope.get("client")
+    return "socket" if client is None else client[0]
+
+
+@dataclass(slots=True)
+class Change:
+    """What a caller has asked for. The code that serves the request completes it."""
+
+    who: str
+    address: str
+    via: str
+    what: str
+    targets: list[str]
+    result: str = "unknown"
+    """`ok` or `failed`. It stays unknown if the request ends without an answer."""
+    details: dict[str, object] = field(default_factory=dict[str, object])
+
+
+@contextmanager
+def audited(change: Change) -> Generator[Change]:
+    """Log the change when its request ends, also if that is cancelled."""
+    try:
+        yield change
+    finally:
+        targets = (target[:TEXT_CHARACTERS_MAX] for target in change.targets[:TARGETS_MAX])
+        logger.info(
+            "audit",
+            **{"who": change.who, "from": change.address},
+            what=change.what,
+            target=" ".join(targets),
+            result=change.result,
+            via=change.via,
+            **change.details,
+        )
+
+
+class Refusals:
+    """Counts all refusals of one port, and logs some."""
+
+    def __init__(self, port: str, clock: Clock, meters: Meters) -> None:
+        self._port = port
+        self._clock = clock
+        self._meters = meters
+        self._lines = RefusalLines()
+
+    def report(
+        self, who: str, address: str, what: str, denial: Denial, *, is_enforced: bool = True
+    ) -> None:
+        """`what` is the method and the path, without the query."""
+        result = "refused" if is_enforced else "reported"
+        self._meters.counts[metrics.ACCESS_REFUSALS, self._port, result] += 1
+        left_out = self._lines.admit((who, address, denial), self._clock.monotonic())
+        if left_out is not None:
+            logger.warning(
+                "request refused" if is_enforced else "request would be refused",
+                **{"who": who, "from": address},
+                what=what[:TEXT_CHARACTERS_MAX],
+                port=self._port,
+                status=denial.status,
+                reason=denial.reason,
+                left_out=left_out,
+            )

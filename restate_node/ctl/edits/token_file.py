@@ -1,0 +1,65 @@
+"""Reads and replaces the file of tokens.
+
+Nodes never see half a file, and two commands at once lose no token. The new file has the owner and
+the permissions of the old one, so that the node can still read it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from restate_node.ctl.errors import CtlError
+from restate_node.types.access import TOKENS_MAX, TokenEntry, parse_tokens, tokens_text
+
+
+def read_tokens(path: Path) -> list[TokenEntry]:
+    """Raises CtlError."""
+    try:
+        data = path.read_bytes()
+        encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
+        return list(parse_tokens(data.decode(encoding)))
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise CtlError(f"{path} cannot be used: {reason}") from None
+
+
+@contextmanager
+def edited_tokens(path: Path, *, may_create: bool = False) -> Generator[list[TokenEntry]]:
+    """The tokens, which are written back unless the block raises. Raises CtlError."""
+    target = Path(os.path.realpath(path))
+    try:
+        with ExitStack() as stack:
+            directory = os.open(target.parent, os.O_RDONLY)
+            stack.callback(os.close, directory)
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            tokens = [] if may_create and not target.exists() else read_tokens(path)
+            yield tokens
+            if len(tokens) > TOKENS_MAX:
+                raise CtlError(f"{path} is full at {TOKENS_MAX} tokens: revoke one")
+            _replace(target, tokens_text(tokens))
+            os.fsync(directory)
+    except OSError as error:
+        raise CtlError(f"{path} cannot be written: {error.strerror}") from None
+
+
+def _replace(target: Path, text: str) -> None:
+    draft = target.with_name(f".{target.name}.new")
+    draft.unlink(missing_ok=True)
+    try:
+        with draft.open("x", encoding="utf-8") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        with suppress(FileNotFoundError, PermissionError):  # Only root may give a file away.
+            shutil.copymode(target, draft)
+            os.chown(draft, -1, target.stat().st_gid)
+            os.chown(draft, target.stat().st_uid, -1)
+        draft.replace(target)
+    finally:
+        draft.unlink(missing_ok=True)

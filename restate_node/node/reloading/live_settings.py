@@ -1,0 +1,88 @@
+"""The settings that may change while a node runs, and the parts that follow them.
+
+    Settings ─▶ LiveSettings of the main process ─┬▶ gates, watches, followers
+                                                  └▶ those of ingress processes
+
+`BareNode.options` keeps the values of the start. An option that is marked `reloaded` MUST be read
+from here: through `part`, or in a function that was given to `follow`.
+
+Nothing here waits or starts a task. So a node whose settings never change pays nothing for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+from restate_node.access.gate import Gates
+from restate_node.protocol.access.keyring import Keyring, Verify
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.ports import Clock
+from restate_node.runtime.watch import Watch
+from restate_node.types.access import TokenEntry
+from restate_node.types.execution.schema import HandlerDefaults
+from restate_node.types.options.node import NodeOptions
+
+Part = TypeVar("Part")
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """The options in force, and the content of the files that they name."""
+
+    options: NodeOptions
+    tokens: tuple[TokenEntry, ...] = ()
+    key_set: bytes = b""
+    """The public keys of the identity provider. Empty while they are not known."""
+
+
+class LiveSettings:
+    """One for each process."""
+
+    def __init__(self, options: NodeOptions, clock: Clock, meters: Meters) -> None:
+        self.settings = Watch(Settings(options))
+        self.options = options
+        """Those of `settings`."""
+        self.gates = Gates(clock, meters)
+        self.lacks_key = False
+        """A token has named a key that the key set lacks. The task that fetches keys resets it."""
+        self._followers: list[Callable[[NodeOptions], None]] = []
+        self.handler_defaults = self.part(HandlerDefaults.of)
+        """One object for all callers: the schema caches resolved handlers for each object."""
+        self._configure_gates()
+
+    def follow(self, apply: Callable[[NodeOptions], None]) -> None:
+        """Call `apply` after each reload, until the process ends. It MUST NOT raise."""
+        self._followers.append(apply)
+
+    def part(self, select: Callable[[NodeOptions], Part]) -> Watch[Part]:
+        """A value that is derived from the options, and changes with them."""
+        watch = Watch(select(self.options))
+        self.follow(lambda options: watch.set(select(options)))
+        return watch
+
+    def apply(self, settings: Settings) -> None:
+        """Put checked settings in force. Followers also run if they are the same as before, since
+        the files of certificates may have changed.
+        """
+        self.settings.value, self.options = settings, settings.options
+        self.settings.touch()
+        self._configure_gates()
+        for follower in self._followers:
+            follower(settings.options)
+
+    def _configure_gates(self) -> None:
+        settings = self.settings.value
+        keyring = Keyring(settings.options.auth, settings.tokens, self._verifier(settings))
+        self.gates.configure(settings.options, keyring)
+
+    def _verifier(self, settings: Settings) -> Verify | None:
+        if not settings.options.auth.jwt.is_on:
+            return None
+        from restate_node.runtime.real.signed_tokens import TokenVerifier
+
+        return TokenVerifier(settings.options.auth.jwt, settings.key_set, self._miss_key).claims
+
+    def _miss_key(self) -> None:
+        self.lacks_key = True

@@ -1,0 +1,217 @@
+"""Watches the configuration file and the files of keys, and puts what they say in force.
+
+    a file has changed, and then stayed the same for a second ─┬▶ read ─▶ check ─▶ apply
+    SIGHUP ────────────────────────────────────────────────────┘
+
+The second protects from a file that is half written, which is often valid TOML. Polling also works
+for the links that Kubernetes replaces, and on network file systems.
+
+Invariants: a configuration is applied as a whole or not at all. A broken file of keys leaves its
+last good version in use, and does not hold up changes of other files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+import structlog
+from msgspec.structs import replace
+
+from restate_node.node.config.errors import ConfigError
+from restate_node.node.config.loading import LoadedConfig, load_config
+from restate_node.node.config.sources import read_text
+from restate_node.node.reloading.changes import changed_keys, restart_keys, with_reloaded
+from restate_node.node.reloading.key_files import (
+    key_set_file,
+    read_key_set,
+    read_tokens,
+    tokens_file,
+)
+from restate_node.node.reloading.live_settings import LiveSettings, Settings
+from restate_node.runtime.log_filter import parse_log_filter
+from restate_node.runtime.real.sockets.certificates import CertificateError, Certificates
+from restate_node.runtime.real.threads import finish_in_thread
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.options.choices import AuthMode
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.validation import validate
+
+logger = structlog.get_logger(__name__)
+
+LOOK_S: Final = 1.0
+
+Content = TypeVar("Content")
+_Stamps = Mapping[str, tuple[int, ...]]
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigFile:
+    """The file that the node has started with."""
+
+    path: str
+    text: str
+    argv: Sequence[str]
+    environ: Mapping[str, str]
+
+    def load(self, text: str) -> LoadedConfig:
+        """Variables and flags still win. Random ports are 0, so they never count as changed."""
+        return load_config(self.argv, self.environ, lambda _: text)
+
+
+def first_settings(options: NodeOptions) -> Settings:
+    """The settings of the start. Raises ConfigError."""
+    return Settings(options, read_tokens(options), read_key_set(options))
+
+
+class Reloader:
+    """Runs in the main process."""
+
+    def __init__(self, live: LiveSettings, file: ConfigFile | None) -> None:
+        self._live = live
+        self._file = file
+        self._path = file and os.path.abspath(file.path)
+        self._text: str | None = file and file.text
+        """What the file said at the last reload."""
+        self._started: LoadedConfig | None = None
+        self._wanted = live.options
+        """The options in force, or newer ones that wait until a file that they name is usable."""
+        self._asked = asyncio.Event()
+
+    def ask(self) -> None:
+        """Reload at once, even if nothing has changed."""
+        self._asked.set()
+
+    async def run(self) -> None:
+        """Until cancelled. Without files, it only waits for `ask`."""
+        seen: _Stamps = {}
+        loaded: _Stamps = {}
+        while True:
+            await (
+                wait_at_most(LOOK_S, self._asked.wait()) if self._stamps() else self._asked.wait()
+            )
+            before, seen, is_asked = seen, self._stamps(), self._asked.is_set()
+            self._asked.clear()
+            if is_asked or (seen == before and seen != loaded):
+                loaded = seen
+                await self._reload_safely(is_asked)
+
+    async def _reload_safely(self, is_asked: bool) -> None:
+        """A defect must not end this task: revoked tokens would stay valid."""
+        try:
+            await self.reload(is_asked=is_asked)
+        except Exception:
+            logger.exception("configuration not reloaded", file=self._path)
+
+    async def reload(self, *, is_asked: bool = False) -> None:
+        """Read all files, and apply what has changed."""
+        before = self._live.settings.value
+        after = await finish_in_thread(lambda: self._read(before, is_asked))
+        if _provider(after.options) == _provider(before.options) is not None:
+            after = replace(after, key_set=self._live.settings.value.key_set)
+        if after == self._live.settings.value and not is_asked:
+            return
+        if (keys := changed_keys(before.options, after.options)) or is_asked:
+            logger.info("configuration reloaded", file=self._path, keys=", ".join(keys) or "none")
+        if after.tokens != before.tokens:
+            logger.info("tokens reloaded", file=tokens_file(after.options), count=len(after.tokens))
+        self._live.apply(after)
+
+    def _stamps(self) -> _Stamps:
+        paths = [self._path]
+        for options in (self._live.options, self._wanted):
+            paths += (tokens_file(options), key_set_file(options))
+        return {path: _stamp(path) for path in paths if path is not None}
+
+    # ------------------------------------------------------------ on a thread
+
+    def _read(self, known: Settings, is_asked: bool) -> Settings:
+        try:
+            self._read_configuration(known.options, is_asked)
+            return _settings(self._wanted, known)
+        except (ConfigError, CertificateError) as error:
+            logger.warning("configuration not reloaded", file=self._path, reason=str(error))
+            return _settings(known.options, known)
+
+    def _read_configuration(self, running: NodeOptions, is_asked: bool) -> None:
+        """Sets `_wanted`. Raises ConfigError."""
+        if self._file is None:
+            return
+        try:
+            text = read_text(self._file.path)
+        except (OSError, UnicodeError) as error:
+            self._text, self._wanted = None, running
+            raise ConfigError(f"it cannot be read: {error}") from None
+        if text == self._text and not is_asked:
+            return
+        self._text, self._wanted = text, running
+        started = self._started = self._started or self._file.load(self._file.text)
+        if self._file.text.strip() and not text.strip():
+            raise ConfigError("it is empty")
+        self._wanted = self._checked(running, started, self._file.load(text))
+
+    def _checked(
+        self, running: NodeOptions, started: LoadedConfig, loaded: LoadedConfig
+    ) -> NodeOptions:
+        wanted = with_reloaded(running, loaded.options)
+        warnings = [line for line in loaded.warnings if line not in started.warnings]
+        if problems := validate(wanted):
+            raise ConfigError("; ".join(problems))
+        if wanted.log_filter != running.log_filter:
+            warnings += parse_log_filter(wanted.log_filter)[1]
+        if warnings and _is_weaker(wanted, running):
+            raise ConfigError(f"it would lower the mode for tokens, and has a slip: {warnings[0]}")
+        for line in warnings:
+            logger.warning("configuration has a slip", file=self._path, reason=line)
+        if keys := restart_keys(started.options, loaded.options):
+            logger.warning("changed options need a restart", file=self._path, keys=", ".join(keys))
+        return wanted
+
+
+def _settings(options: NodeOptions, known: Settings) -> Settings:
+    """Raises ConfigError and CertificateError, but not for the options in force."""
+    if options.tls != known.options.tls and options.has_tls:
+        Certificates(options.tls)
+    has_tokens = tokens_file(options) == tokens_file(known.options)
+    has_keys = (key_set_file(options), options.auth.jwt.algorithms) == (
+        key_set_file(known.options),
+        known.options.auth.jwt.algorithms,
+    )
+    return Settings(
+        options,
+        _or_last_good(lambda: read_tokens(options), known.tokens if has_tokens else None),
+        _or_last_good(lambda: read_key_set(options), known.key_set if has_keys else None),
+    )
+
+
+def _or_last_good(read: Callable[[], Content], last_good: Content | None) -> Content:
+    try:
+        return read()
+    except ConfigError as error:
+        if last_good is None:
+            raise
+        logger.warning("file not reloaded; its last good version stays in use", reason=str(error))
+        return last_good
+
+
+def _provider(options: NodeOptions) -> tuple[str, tuple[str, ...]] | None:
+    """While it stays the same, the keys that `provider_keys` has fetched stay valid."""
+    jwt = options.auth.jwt
+    return None if jwt.jwks_url is None else (jwt.jwks_url, jwt.algorithms)
+
+
+def _is_weaker(wanted: NodeOptions, running: NodeOptions) -> bool:
+    rank = list(AuthMode).index
+    pairs = zip(wanted.auth_modes, running.auth_modes, strict=True)
+    return any(rank(new) < rank(old) for new, old in pairs)
+
+
+def _stamp(path: str) -> tuple[int, ...]:
+    try:
+        found = os.stat(path)
+    except (OSError, ValueError):
+        return ()
+    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns

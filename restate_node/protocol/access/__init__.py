@@ -1,0 +1,9 @@
+"""Decides who sent a request, and whether that caller may do what it asks. `access` drives it.
+
+credentials   the token in the headers of a request
+keyring       token or network ─▶ principal
+claims        the claims of a signed token ─▶ principal
+principals    principal and role ─▶ allowed, 401 or 403
+refusals      which refusals the log gets
+exposure      whether the port for nodes leads around all this
+"""

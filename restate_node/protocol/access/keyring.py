@@ -1,0 +1,99 @@
+"""Finds the principal for a token, or for the address of a client without one.
+
+A token is looked up by its hash, so the time of a comparison tells nothing about it. A signed token
+is verified once, and then looked up in the same way.
+
+Invariant: a token that is not accepted leaves nothing behind.
+
+Driven by `access.gate`. A change of the options or keys makes a new keyring.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from hashlib import sha256
+from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Any, Final, TypeAlias
+
+from restate_node.protocol.access.claims import principal_of
+from restate_node.protocol.access.principals import NEVER_MS, Principal, Stranger, with_included
+from restate_node.types.access import TOKEN_PREFIX, AccessRole, InvalidToken, TokenEntry
+from restate_node.types.options.auth import AuthOptions, NetworkOptions
+
+VERIFIED_MAX: Final = 4096
+ADDRESSES_MAX: Final = 1024
+SIGNED_BYTES_MAX: Final = 16 * 1024
+NO_TOKEN: Final = Stranger("this needs a token: send the header Authorization: Bearer TOKEN")
+_UNKNOWN: Final = "the token is not known: it is wrong, or was revoked"
+_PREFIX: Final = TOKEN_PREFIX.encode()
+
+Verify: TypeAlias = Callable[[bytes], Mapping[str, Any]]
+"""Checks signature, issuer and audience of a token, and returns its claims. Raises InvalidToken."""
+
+
+class Keyring:
+    """The callers that a node knows."""
+
+    def __init__(
+        self, options: AuthOptions, tokens: Iterable[TokenEntry] = (), verify: Verify | None = None
+    ) -> None:
+        self._jwt = options.jwt
+        self._verify = verify
+        self._listed = {token.digest: _principal(token) for token in tokens}
+        self._verified: dict[bytes, Principal] = {}
+        self._networks = list(_networks(options.networks))
+        self.by_address = lru_cache(ADDRESSES_MAX)(self._by_address)
+
+    def by_token(self, token: bytes, now_ms: int) -> Principal | Stranger:
+        digest = sha256(token).digest()
+        found = self._listed.get(digest) or self._verified.get(digest)
+        if found is None:
+            return self._by_signature(token, digest, now_ms)
+        return found if now_ms < found.expires_at_ms else _expired(found)
+
+    def _by_signature(self, token: bytes, digest: bytes, now_ms: int) -> Principal | Stranger:
+        if self._verify is None or token.count(b".") != 2 or len(token) > SIGNED_BYTES_MAX:
+            return Stranger(_UNKNOWN, token.startswith(_PREFIX))
+        claims = None
+        try:
+            claims = self._verify(token)
+            found = principal_of(claims, self._jwt)
+        except InvalidToken as error:
+            return Stranger(f"the token is not accepted: {error}", claims is not None)
+        if now_ms >= found.expires_at_ms:
+            return _expired(found)
+        if len(self._verified) >= VERIFIED_MAX:
+            del self._verified[next(iter(self._verified))]
+        self._verified[digest] = found
+        return found
+
+    def _by_address(self, host: str) -> Principal | Stranger:
+        """A client has the roles of all networks that contain its address."""
+        address = ip_address(host)
+        if isinstance(address, IPv6Address):
+            address = address.ipv4_mapped or address
+        found = [(network, role) for network, role in self._networks if address in network]
+        if not found:
+            return NO_TOKEN
+        return Principal(f"network:{found[0][0]}", with_included(role for _, role in found))
+
+
+def _principal(token: TokenEntry) -> Principal:
+    expires_at_ms = NEVER_MS if token.expires_at_ms is None else token.expires_at_ms
+    services = frozenset(token.services) or None
+    return Principal(token.name, with_included(token.roles), services, expires_at_ms)
+
+
+def _expired(principal: Principal) -> Stranger:
+    return Stranger(f"the token of {principal.name} has expired", True, principal.name)
+
+
+def _networks(options: NetworkOptions) -> Iterator[tuple[IPv4Network | IPv6Network, AccessRole]]:
+    for role, networks in (
+        (AccessRole.ADMIN, options.admin),
+        (AccessRole.OPERATE, options.operate),
+        (AccessRole.READ, options.read),
+        (AccessRole.INVOKE, options.invoke),
+    ):
+        yield from ((ip_network(network), role) for network in networks)

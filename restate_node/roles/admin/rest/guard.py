@@ -1,0 +1,81 @@
+"""Stands before each handler of the admin port: checks the role of its path, and audits a change.
+
+A request is a change if its method is not GET, and its path needs more than the role read.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from restate_node.access.audit import Change, address_of, audited
+from restate_node.access.gate import CHALLENGE, Denied, Gate, Visit
+from restate_node.protocol.access.principals import Denial
+from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler, answering, json_response
+from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.runtime.asgi import Scope
+from restate_node.types.access import AccessRole
+
+_VISIT: Final = "restate.visit"
+_CHANGE: Final = "restate.change"
+
+
+def guarded(path: AdminPath, gate: Gate) -> Handler:
+    """The handler of the path, for callers with its role."""
+    handler = answering(path.handler)
+    is_change = path.method != "GET" and path.role not in (None, AccessRole.READ)
+
+    async def answer(request: Request) -> Response:
+        visit = request.scope[_VISIT] = gate.visit(request.scope)
+        if path.role is not None and (refusal := _refusal(visit, path.role)) is not None:
+            return refusal
+        if not is_change:
+            return await handler(request)
+        with audited(_change(path, request, visit)) as change:
+            request.scope[_CHANGE] = change
+            response = await handler(request)
+            change.result = "ok" if response.status_code < 400 else "failed"
+            change.details["status"] = response.status_code
+            return response
+
+    return answer
+
+
+def closed(gate: Gate, scope: Scope) -> Response | None:
+    """The refusal of a request that no path serves. Only readers may learn that there is none."""
+    return _refusal(gate.visit(scope), AccessRole.READ)
+
+
+def forbidden(gate: Gate, scope: Scope, objection: str) -> Response:
+    """Refuse a request that a web page may not send, whatever its role is."""
+    gate.visit(scope).report(Denial(403, objection))
+    return json_response(403, ErrorAnswer(objection))
+
+
+def visit_of(request: Request) -> Visit:
+    """The caller of a request that has passed its guard."""
+    return request.scope[_VISIT]
+
+
+def audit(request: Request, *targets: str, **details: object) -> None:
+    """Add to the event of a change what the path does not say. Never pass payloads or secrets."""
+    change: Change = request.scope[_CHANGE]
+    change.targets += targets
+    change.details |= {name: value for name, value in details.items() if value}
+
+
+def _change(path: AdminPath, request: Request, visit: Visit) -> Change:
+    via = "page" if "origin" in request.headers else "admin-api"
+    what = path.name or f"{path.method} {path.path}"
+    return Change(visit.who, address_of(request.scope), via, what, [*request.path_params.values()])
+
+
+def _refusal(visit: Visit, role: AccessRole) -> Response | None:
+    try:
+        visit.require(role)
+    except Denied as denied:
+        headers = dict([CHALLENGE]) if denied.status == 401 else None
+        return json_response(denied.status, ErrorAnswer(str(denied)), headers)
+    return None

@@ -1,0 +1,107 @@
+"""Verifies JSON Web Tokens with PyJWT. A node imports this module only if `[auth.jwt]` is set.
+
+The options decide which algorithms are accepted, and the key set which keys: a token only chooses
+among them. `protocol.access.keyring` checks the time of expiry, at each request.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import jwt
+
+from restate_node.types.access import InvalidToken
+from restate_node.types.options.auth import JwtOptions
+
+KEYS_MAX: Final = 64
+RSA_BITS_MIN: Final = 2048
+CLOCKS_DIFFER_S_MAX: Final = 60
+"""A token may be used this long before its provider's clock says that it was issued."""
+_PUBLIC_PARTS: Final = ("kty", "crv", "n", "e", "x", "y")
+_KEY_TYPES: Final = {"RS": "RSA", "PS": "RSA", "ES": "EC", "Ed": "OKP"}
+_MALFORMED: Final = (jwt.PyJWTError, ValueError, TypeError, RecursionError, OverflowError)
+_REASONS: Final[Mapping[type[Exception], str]] = {
+    jwt.InvalidSignatureError: "its signature is wrong",
+    jwt.InvalidIssuerError: "its claim iss is not auth.jwt.issuer",
+    jwt.InvalidAudienceError: "its claim aud does not contain auth.jwt.audience",
+    jwt.ImmatureSignatureError: "it is not valid yet",
+    jwt.MissingRequiredClaimError: "it lacks one of the claims iss, aud and exp",
+}
+"""The library's own texts may quote the token."""
+
+
+class TokenVerifier:
+    """One version of a provider's keys."""
+
+    def __init__(
+        self, options: JwtOptions, key_set: bytes, on_unknown_key: Callable[[], None] = lambda: None
+    ) -> None:
+        """An empty `key_set` was not fetched yet. Raises ValueError if it has no usable key."""
+        self._options = options
+        self._on_unknown_key = on_unknown_key
+        self._keys = list(_keys(key_set, options.algorithms)) if key_set else []
+        if key_set and not self._keys:
+            raise ValueError(f"it has no public key for {', '.join(options.algorithms)}")
+
+    def claims(self, token: bytes) -> Mapping[str, Any]:
+        """The claims of a token of this provider, for this audience. Raises InvalidToken."""
+        try:
+            *others, last = self._keys_for(jwt.get_unverified_header(token))
+            for key in others:
+                with suppress(jwt.InvalidSignatureError):
+                    return self._decode(token, key)
+            return self._decode(token, last)
+        except _MALFORMED as error:
+            raise InvalidToken(_REASONS.get(type(error), "it is malformed")) from None
+
+    def _keys_for(self, header: Mapping[str, Any]) -> list[jwt.PyJWK]:
+        algorithm, name = header.get("alg"), header.get("kid")
+        if algorithm not in self._options.algorithms:
+            raise InvalidToken("its algorithm is not one of auth.jwt.algorithms")
+        found = [
+            key
+            for key in self._keys
+            if key.algorithm_name == algorithm
+            and (None in (name, key.key_id) or name == key.key_id)
+        ]
+        if not found:
+            self._on_unknown_key()
+            raise InvalidToken("this node does not have the key that signed it")
+        return found
+
+    def _decode(self, token: bytes, key: jwt.PyJWK) -> Mapping[str, Any]:
+        return jwt.decode(
+            token,
+            key,
+            [key.algorithm_name],
+            {"require": ["iss", "aud", "exp"], "verify_exp": False},
+            issuer=[self._options.issuer or ""],
+            audience=self._options.audience,
+            leeway=CLOCKS_DIFFER_S_MAX,
+        )
+
+
+def _keys(key_set: bytes, algorithms: tuple[str, ...]) -> Iterator[jwt.PyJWK]:
+    """Each key for signatures, once for each algorithm that it fits. Others are left out."""
+    try:
+        listed = [dict(key) for key in json.loads(key_set)["keys"][:KEYS_MAX]]
+    except (*_MALFORMED, KeyError):
+        raise ValueError('it is not a JSON Web Key Set, {"keys": […]}') from None
+    for written in listed:
+        public = {part: written[part] for part in (*_PUBLIC_PARTS, "kid") if part in written}
+        for algorithm in algorithms:
+            fits = written.get("kty") == _KEY_TYPES[algorithm[:2]]
+            fits = fits and written.get("alg", algorithm) == algorithm
+            if fits and written.get("use", "sig") == "sig" and (key := _key(public, algorithm)):
+                yield key
+
+
+def _key(public: dict[str, Any], algorithm: str) -> jwt.PyJWK | None:
+    with suppress(*_MALFORMED, KeyError):
+        key = jwt.PyJWK(public, algorithm)
+        if key.key_type != "RSA" or key.key.key_size >= RSA_BITS_MIN:
+            return key
+    return None

@@ -1,0 +1,83 @@
+"""The table `[auth]`: who may use the admin port and the ingress port."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated, Final
+
+from restate_node.types.options.choices import AuthMode
+from restate_node.types.options.settings import (
+    MINUTE_MS,
+    Kind,
+    choice,
+    duration,
+    of_kind,
+    table,
+    text,
+)
+
+PORT_AUTH_MODE: Final = "Tokens on this port. Unset: the mode in [auth]."
+ALGORITHMS: Final = (
+    *(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)),
+    "EdDSA",
+)
+"""Only those with public keys: a key set contains no secrets."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JwtOptions:
+    """Signed tokens of an identity provider."""
+
+    jwks_url: Annotated[str | None, text("Address of the provider's public keys.")] = None
+    jwks_file: Annotated[str | None, text("File with those keys, instead of the address.")] = None
+    issuer: Annotated[str | None, text("The claim iss of a token must be this.")] = None
+    audience: Annotated[str | None, text("The claim aud of a token must contain this.")] = None
+    algorithms: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Accepted signatures.")] = (
+        "RS256",
+        "ES256",
+    )
+    name_claim: Annotated[str, text("The claim with the name of the caller.")] = "sub"
+    roles_claim: Annotated[
+        str, text("The claim with its roles. Dots lead into objects: realm_access.roles.")
+    ] = "roles"
+    role_prefix: Annotated[
+        str, text("Stands before each role in that claim, such as restate- in restate-admin.")
+    ] = ""
+    refresh_interval_ms: Annotated[int, duration("Pause between two requests to jwks-url.")] = (
+        5 * MINUTE_MS
+    )
+
+    @property
+    def is_on(self) -> bool:
+        return self.jwks_url is not None or self.jwks_file is not None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NetworkOptions:
+    """The networks, such as `10.0.0.0/8`, whose clients have a role without a token."""
+
+    invoke: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role invoke.")] = ()
+    read: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role read.")] = ()
+    operate: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role operate.")] = ()
+    admin: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role admin.")] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuthOptions:
+    """Tokens and roles."""
+
+    mode: Annotated[
+        AuthMode,
+        choice(
+            "off: no tokens. log: serve all requests, and report those that would be refused. "
+            "require: refuse them.",
+            AuthMode,
+        ),
+    ] = AuthMode.OFF
+    tokens_file: Annotated[str | None, text("The file of `restatectl tokens`.")] = None
+    jwt: Annotated[JwtOptions, table("Signed tokens of an identity provider.")] = field(
+        default_factory=JwtOptions
+    )
+    networks: Annotated[NetworkOptions, table("Roles for clients without a token.")] = field(
+        default_factory=NetworkOptions
+    )

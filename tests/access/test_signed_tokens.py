@@ -1,0 +1,96 @@
+"""Which JSON Web Tokens are accepted, and with which roles."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import jwt
+import pytest
+
+from restate_node.protocol.access import keyring
+from restate_node.protocol.access.keyring import Keyring
+from restate_node.protocol.access.principals import Principal, Stranger
+from restate_node.runtime.real.signed_tokens import TokenVerifier
+from restate_node.types.options.auth import AuthOptions, JwtOptions
+from tests.access.provider import AUDIENCE, ISSUER, LATE_S, Signer, key_set
+
+EC, RSA = Signer("ec"), Signer("rsa", "RS256")
+CLAIMS = {"iss": ISSUER, "aud": AUDIENCE, "sub": "ada", "exp": LATE_S}
+
+
+def ring(**changes: Any) -> Keyring:
+    options = JwtOptions(jwks_file="keys", issuer=ISSUER, audience=AUDIENCE, **changes)
+    return Keyring(AuthOptions(jwt=options), (), TokenVerifier(options, key_set(EC, RSA)).claims)
+
+
+@pytest.mark.parametrize(
+    ("options", "claims", "roles", "services"),
+    [
+        ({}, {"roles": ["operate", "staff", 7]}, {"operate", "read"}, None),
+        ({}, {"roles": "invoke:Cart invoke:Shop"}, {"invoke"}, {"Cart", "Shop"}),
+        ({}, {"roles": ["invoke:Cart", "invoke"], "aud": ["a", AUDIENCE]}, {"invoke"}, None),
+        ({}, {"roles": {"admin": True}}, set(), None),
+        ({"roles_claim": "realm.roles"}, {"realm": {"roles": ["read"]}}, {"read"}, None),
+        ({"roles_claim": "https://a.b/r"}, {"https://a.b/r": ["read"]}, {"read"}, None),
+        ({"role_prefix": "rs-"}, {"roles": ["admin", "rs-read"]}, {"read"}, None),
+    ],
+)
+def test_roles(options: Any, claims: Any, roles: set[str], services: set[str] | None) -> None:
+    """Goal: the forms of claims that providers use. How: a table, with both kinds of keys."""
+    for signer in (EC, RSA):
+        found = ring(**options).by_token(signer.token(**claims).encode(), 0)
+        assert isinstance(found, Principal)
+        assert (found.name, found.roles, found.services) == ("ada", roles, services)
+
+
+REFUSED = {
+    "other issuer": (EC.token(iss=ISSUER[:-1]), "claim iss"),
+    "other audience": (EC.token(aud="rest"), "claim aud"),
+    "no audience": (EC.token(aud=None), "lacks"),
+    "no issuer": (EC.token(iss=None), "lacks"),
+    "no expiry": (EC.token(exp=None), "lacks"),
+    "endless": (EC.token(exp=float("inf")), "claim exp"),
+    "expired": (EC.token(exp=1), "expired"),
+    "early": (EC.token(nbf=LATE_S), "not valid yet"),
+    "no name": (EC.token(sub=None), "claim sub"),
+    "name with a line end": (EC.token(sub="a\nb"), "claim sub"),
+    "other key": (Signer("ec").token(), "signature is wrong"),
+    "unknown key": (Signer("new").token(), "does not have the key"),
+    "no signature": (jwt.encode(CLAIMS, "", "none"), "algorithm"),
+    "shared secret": (jwt.encode(CLAIMS, "s" * 32, "HS256", {"kid": "rsa"}), "algorithm"),
+    "unlisted algorithm": (jwt.encode(CLAIMS, RSA.key, "RS512", {"kid": "rsa"}), "algorithm"),
+    "garbage": ("a.b.\xe4", "malformed"),
+    "long": (EC.token(more="x" * 20_000), "not known"),
+}
+
+
+@pytest.mark.parametrize("case", REFUSED)
+def test_refused(case: str) -> None:
+    """Goal: each check is made, and says what is wrong. How: one fault in each token."""
+    token, reason = REFUSED[case]
+    found = ring().by_token(token.encode(), 5000)
+    assert isinstance(found, Stranger) and reason in found.reason
+
+
+def test_verified_tokens_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: one verification for each token, little memory, and no life beyond the expiry."""
+    monkeypatch.setattr(keyring, "VERIFIED_MAX", 2)
+    known, tokens = ring(), [EC.token(sub=name).encode() for name in "abc"]
+    first = [known.by_token(token, 0) for token in tokens]
+    assert known.by_token(tokens[2], 0) is first[2]
+    assert known.by_token(tokens[0], 0) is not first[0]
+    assert isinstance(known.by_token(tokens[2], LATE_S * 1000), Stranger)
+
+
+def test_unusable_key_sets() -> None:
+    """Goal: a page of a proxy, or a set without a sound key, never replaces good keys."""
+    unusable = [
+        Signer("short", "RS256", 1024).public(),
+        EC.public() | {"use": "enc"},
+        EC.public() | {"x": "AA"},
+        {"kty": "oct", "k": "c2VjcmV0"},
+    ]
+    for text in ("<html>", "[]", '{"keys": 1}', '{"keys": [1]}', json.dumps({"keys": unusable})):
+        with pytest.raises(ValueError, match=r"^it (is not|has no)"):
+            TokenVerifier(JwtOptions(), text.encode())
