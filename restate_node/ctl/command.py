@@ -11,14 +11,16 @@ as text or JSON, its problems on stderr, and any problem makes the exit code 1.
 from __future__ import annotations
 
 import asyncio
+import getpass
 import inspect
 import os
+import platform
 import re
 import sys
 import textwrap
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 import typer
@@ -87,6 +89,8 @@ def command(
             common = {key: values.pop(key) for key in _COMMON}
             given = _outer_options(ctx).then(GivenOptions(**common))
             settings = Settings.of(given, os.environ)
+            path = ctx.command_path.partition(" ")[2]
+            settings = replace(settings, tls=replace(settings.tls, user=_user(), command=path))
             report = asyncio.run(unless_interrupted(_drive(body, settings, values)))
             deliver(report, settings)
 
@@ -173,6 +177,13 @@ async def _drive(
     ) as cluster:
         now = TimeStyle(settings.time_format, time.time_ns() // 1_000_000)
         return await body(Session(settings, cluster, now), **values)
+
+
+def _user() -> str:
+    try:
+        return f"{getpass.getuser()}@{platform.node()}"
+    except (KeyError, OSError):  # The user of a container may have no name.
+        return f"{os.getuid()}@{platform.node()}"
 
 
 def _outer_options(ctx: typer.Context) -> GivenOptions:

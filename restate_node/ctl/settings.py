@@ -100,6 +100,9 @@ class Credentials:
     key: str | None = None
     is_anybody_trusted: bool = False
     secret: ClusterSecret | None = None
+    user: str = ""
+    command: str = ""
+    """For the audit trail of the nodes."""
 
 
 @dataclass(frozen=True, slots=True)

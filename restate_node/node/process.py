@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import structlog
 
+from restate_node.access.audit import Refusals
 from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
@@ -40,6 +41,7 @@ from restate_node.node.process_setup import (
 )
 from restate_node.node.reloading.provider_keys import ProviderKeys
 from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
+from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.edges import grpc_handlers, node_ctl, pages
 from restate_node.node.serving.http_ports import admin_server, main_ingress_server
 from restate_node.node.serving.metrics import keep_sampling
@@ -206,14 +208,16 @@ async def _serve_fabric_port(
 ) -> None:
     """Start the servers, and wait until they listen. If one fails, the node stops."""
     handlers = node_ctl(node, _bound(addresses, sockets))
-    admission = security.admission(lambda: node.clock.unix_ms() / 1000)
+    refusals = Refusals("fabric", node.ports.clock, node.ports.meters)
+    admission = security.admission(lambda: node.clock.unix_ms() / 1000, refusals)
+    audit = ControlAudit(security.name_of, node.ports.clock)
     slots_max = max(1, open_files_max() // 16)
     limits = ControlPlaneOptions(
         connections_max=min(ControlPlaneOptions().connections_max, slots_max)
     )
     plain = pages(node, handlers, watchdog)
     control_plane = ControlPlane(
-        grpc_handlers(node, handlers),
+        [audit.around(handler) for handler in grpc_handlers(node, handlers)],
         plain,
         sockets.get("fabric"),
         limits,

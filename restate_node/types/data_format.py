@@ -47,6 +47,7 @@ class Feature(Enum):
     DETOURS = Format.THIRD, "probes of links, and calls through a third node (`fabric.relay`)"
     BOOKMARKS = Format.THIRD, "the last record of a producer (`protocol.partition.bookmark_table`)"
     HOLD = Format.THIRD, "a cluster that runs no handlers (`NodesConfiguration.held_since_ms`)"
+    OPERATORS = Format.THIRD, "who has acted on an invocation (`protocol.partition.operations`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

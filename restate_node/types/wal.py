@@ -337,6 +337,13 @@ class Operate(Whole, frozen=True, tag="operate"):
     protocol_version: int | None = None
 
 
+class OperateAs(Operate, frozen=True, tag="operate-as"):
+    """The same, with the name of the operator, which the record of the invocation keeps."""
+
+    since = Feature.OPERATORS.since
+    by: str = ""
+
+
 class ChangeRules(Whole, frozen=True, tag="change-rules"):
     """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
     that version of the rule book.
@@ -417,6 +424,7 @@ Command: TypeAlias = (
     | AttachTo
     | Terminate
     | Operate
+    | OperateAs
     | ChangeRules
     | PauseQueue
     | FireTimer

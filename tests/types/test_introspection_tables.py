@@ -23,6 +23,7 @@ from restate_node.types.introspection import (
 CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""
 OURS = {"rate_count", "rate_per", "rate_burst", "waits_for"}
+OURS |= {"last_operation", "last_operation_by", "operations_json"}
 OUR_SCOPE = {"sys_inbox", "sys_keyed_service_status"}
 """Tables that have the column `scope` only here."""
 NAMES = {

@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import grpc.aio
 
@@ -25,7 +26,14 @@ from restate_node.ctl.client.address import Address
 from restate_node.ctl.client.tls_tunnel import TlsTunnel
 from restate_node.ctl.errors import CONNECTION_REFUSED, CallFailed, CtlError, one_line
 from restate_node.ctl.settings import Credentials
-from restate_node.types.messages.grpc_methods import Request, Response, StreamMethod, UnaryMethod
+from restate_node.types.messages.grpc_methods import (
+    COMMAND_HEADER,
+    USER_HEADER,
+    Request,
+    Response,
+    StreamMethod,
+    UnaryMethod,
+)
 
 MESSAGE_BYTES_MAX = 96 * 1024 * 1024
 """A metadata object of the largest size and its envelope."""
@@ -87,6 +95,10 @@ class Link:
         self.address = address
         self._timeouts = timeouts
         self._secret = tls.secret
+        self._headers = tuple(
+            (name, quote(text, errors="replace"))
+            for name, text in ((USER_HEADER, tls.user), (COMMAND_HEADER, tls.command))
+        )
         self._connected = False
         self._connecting = asyncio.Lock()
         self._channel: Any = _channel(address, tls)
@@ -169,11 +181,12 @@ class Link:
             call.cancel()
 
     def _about(self, path: str, limit_ms: int | None) -> dict[str, Any]:
-        """The timeout of a call, and the header that proves knowledge of the cluster secret."""
+        """The timeout of a call, and its headers: one proves knowledge of the cluster secret."""
         about: dict[str, Any] = {} if limit_ms is None else {"timeout": limit_ms / 1000}
+        about["metadata"] = self._headers
         if self._secret is not None:
             shown = self._secret.call_header(path, int(time.time()))
-            about["metadata"] = (("authorization", shown),)
+            about["metadata"] += (("authorization", shown),)
         return about
 
     async def _connect(self) -> None:

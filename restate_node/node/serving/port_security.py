@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
+from restate_node.access.audit import Refusals
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.access.exposure import is_side_door_open
+from restate_node.protocol.access.principals import ANONYMOUS, Denial
 from restate_node.protocol.peer_names import are_allowed
 from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
 from restate_node.runtime.real.sockets.certificates import Certificates
@@ -26,6 +28,7 @@ logger = structlog.get_logger(__name__)
 
 ANY_HOST: Final = ("0.0.0.0", "::", "")
 MONITORED: Final = ("/health", "/metrics")
+NO_SECRET: Final = Denial(401, "it lacks the cluster secret")
 
 
 class PortSecurity:
@@ -93,7 +96,9 @@ class PortSecurity:
         look(live.options)
         live.follow(look)
 
-    def admission(self, now_s: Callable[[], float]) -> IsAdmitted | None:
+    def admission(
+        self, now_s: Callable[[], float], refusals: Refusals | None = None
+    ) -> IsAdmitted | None:
         """Decides which callers may use the control plane. None: every caller that TLS accepts."""
         secret = self._secret
         if secret is None or not secret.is_required:
@@ -101,14 +106,25 @@ class PortSecurity:
 
         def is_admitted(caller: RequestSender) -> bool:
             has_certificate = caller.has_tls and self._tls.require_client_auth
-            return (
+            is_known = (
                 caller.is_local
                 or has_certificate
                 or secret.is_operator(caller.authorization, caller.path, int(now_s()))
                 or (caller.path in MONITORED and secret.is_monitoring(caller.authorization))
             )
+            if not is_known and refusals is not None and caller.path != "/health":
+                refusals.report(ANONYMOUS, caller.address, caller.path, NO_SECRET)
+            return is_known
 
         return is_admitted
+
+    def name_of(self, caller: RequestSender) -> str:
+        """What an admitted caller of the control plane has proved, for the audit trail."""
+        if caller.is_local:
+            return "socket"
+        if caller.has_tls and self._tls.require_client_auth:
+            return "certificate"
+        return "cluster-secret" if self._secret and self._secret.is_required else ANONYMOUS
 
     def calls(self) -> TlsCalls | None:
         """The TLS settings for connections to other nodes."""

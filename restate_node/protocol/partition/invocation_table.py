@@ -5,6 +5,7 @@ The argument is not here but in the journal, as its first entry: this row is wri
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -30,6 +31,7 @@ from restate_node.types.execution.invocations import (
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import InvocationTrace
+from restate_node.types.messages.invocations import Control
 from restate_node.types.wal import Pinned
 
 INVOCATION: Final = b"iv"
@@ -113,6 +115,20 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
         return self.completed_at_ms + self.retention.outcome_ms
 
 
+class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What an operator has done to an invocation."""
+
+    control: Control
+    by: str
+    at_ms: int
+
+
+class OperatedRecord(InvocationRecord, frozen=True):
+    """Since format 3. It is a class of its own, so that other rows stay as they are."""
+
+    operations: tuple[Operation, ...] = ()
+
+
 class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first fields of a record."""
 
@@ -121,6 +137,7 @@ class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(InvocationRecord)
+_operated_decoder = msgspec.msgpack.Decoder(OperatedRecord)
 _beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
 
 
@@ -147,6 +164,8 @@ def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationReco
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:
+        with suppress(*UNDECODABLE):
+            return _operated_decoder.decode(raw)
         raise _unreadable(invocation, error) from None
 
 

@@ -33,6 +33,7 @@ class ControlRequest:
     deployment: str | None = None
     copy_entries: int = 0
     protocol_version: int | None = None
+    by: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +69,7 @@ class InvocationControl:
                 new,
                 request.copy_entries,
                 request.protocol_version,
+                request.by,
             ),
             Controlled,
         )

@@ -6,9 +6,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from google.protobuf.message import Message
+
+USER_HEADER: Final = "x-restatectl-user"
+COMMAND_HEADER: Final = "x-restatectl-command"
+"""For the audit trail: who runs which command, without its arguments. Both are percent-encoded."""
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)

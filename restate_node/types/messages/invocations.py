@@ -174,6 +174,8 @@ class ControlInvocation(_Message, frozen=True):
     copy_entries: int = 0
     protocol_version: int | None = None
     """The protocol version for a restart from the beginning on `deployment`."""
+    by: str | None = None
+    """The operator. Leaders ignore it until the cluster has format 3."""
 
 
 class ControlStatus(IntEnum):

@@ -27,6 +27,7 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.operations import note_operation
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import (
     CANCELLED,
@@ -45,15 +46,21 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.messages.invocations import Control, ControlStatus
-from restate_node.types.wal import Operate, Pinned, Terminate
+from restate_node.types.wal import Operate, OperateAs, Pinned, Terminate
+
+_CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
 def operate(machine: Machine, command: Operate) -> None:
     """Execute or refuse the operation, and send the result to the caller."""
     record = find_invocation(machine.rows, command.invocation)
+    wanted = command.new_invocation if command.control is Control.RESTART_AS_NEW else None
+    is_repeated = wanted is not None and read_invocation(machine.rows, wanted) is not None
     status = ControlStatus.NOT_FOUND if record is None else _operate(machine, command, record)
-    is_restarted = command.control is Control.RESTART_AS_NEW and status is ControlStatus.DONE
-    new = command.new_invocation if is_restarted else None
+    new = wanted if status is ControlStatus.DONE else None
+    if isinstance(command, OperateAs) and status in _CHANGED and not is_repeated:
+        for invocation in filter(None, (command.invocation, new)):
+            note_operation(machine, invocation, command.control, command.by)
     machine.effects.append(Operated(command.ticket, status, new))
 
 
@@ -185,4 +192,4 @@ def _open_calls(machine: Machine, invocation: RawInvocationId) -> list[RawInvoca
     ]
 
 
-COMMANDS: Final[Commands] = {Operate: operate, Terminate: terminated}
+COMMANDS: Final[Commands] = {Operate: operate, OperateAs: operate, Terminate: terminated}

@@ -20,6 +20,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from restate_node.access.audit import without_credentials
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import (
@@ -146,7 +147,7 @@ class Deployments:
             raise RequestRefused(
                 422, "The request field 'uri', or 'arn', is missing: where is the deployment?"
             )
-        audit(request, _without_credentials(address), force=wanted.force, dry_run=wanted.dry_run)
+        audit(request, without_credentials(address), force=wanted.force, dry_run=wanted.dry_run)
         old_http = wanted.use_http_11 or is_arn(address)
         headers = _checked_headers(wanted.additional_headers or {}, old_http=old_http)
         role = _role(wanted, address)
@@ -216,9 +217,7 @@ class Deployments:
         if wanted == UpdateDeployment(dry_run=wanted.dry_run):
             return await self._detailed(known)
         address, headers = _address(wanted), wanted.additional_headers
-        audit(
-            request, *([_without_credentials(address)] if address else ()), dry_run=wanted.dry_run
-        )
+        audit(request, *([without_credentials(address)] if address else ()), dry_run=wanted.dry_run)
         old_http = known.http_version is HttpVersion.HTTP_11
         if wanted.use_http_11 is not None:
             old_http = wanted.use_http_11
@@ -371,8 +370,3 @@ def _shown(deployment: Deployment, request: Request) -> Deployment:
         return deployment
     hidden = dict.fromkeys(deployment.additional_headers, HIDDEN)
     return dataclasses.replace(deployment, additional_headers=hidden)
-
-
-def _without_credentials(address: str) -> str:
-    """Without a user, a password and a query."""
-    return re.sub(r"(?<=://)[^/]*@|\?.*", "", address)

@@ -59,6 +59,12 @@ def visit_of(request: Request) -> Visit:
     return request.scope[_VISIT]
 
 
+def operator_of(request: Request) -> str:
+    """The name that an invocation keeps of a caller. Without a name, its address must do."""
+    visit = visit_of(request)
+    return visit.name or f"{visit.who}@{address_of(request.scope)}"
+
+
 def audit(request: Request, *targets: str, **details: object) -> None:
     """Add to the event of a change what the path does not say. Never pass payloads or secrets."""
     change: Change = request.scope[_CHANGE]

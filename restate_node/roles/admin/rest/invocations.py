@@ -28,7 +28,7 @@ from starlette.responses import Response
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
-from restate_node.roles.admin.rest.guard import audit
+from restate_node.roles.admin.rest.guard import audit, operator_of
 from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.runtime.watch import Watch
 from restate_node.types.access import AccessRole
@@ -169,7 +169,8 @@ class Invocations:
         ]
 
     async def _act(self, control: Control, request: Request) -> Response:
-        done = await self._perform(control, request.path_params["invocation"], request.query_params)
+        text, by = request.path_params["invocation"], operator_of(request)
+        done = await self._perform(control, text, request.query_params, by)
         if control is Control.RESTART_AS_NEW:
             audit(request, new_id=_new_id(done))
             return json_response(200, Restarted(_new_id(done)))
@@ -187,7 +188,7 @@ class Invocations:
         async def outcome(text: str) -> tuple[str, object]:
             try:
                 async with slots:
-                    done = await self._perform(control, text, options)
+                    done = await self._perform(control, text, options, operator_of(request))
             except RequestRefused as refused:
                 return "failed", {"invocation_id": text, "error": refused.message}
             if control is Control.RESTART_AS_NEW:
@@ -200,7 +201,7 @@ class Invocations:
         audit(request, failed=len(answer["failed"]))
         return json_response(200, answer)
 
-    async def _perform(self, control: Control, text: str, options: _Options) -> Controlled:
+    async def _perform(self, control: Control, text: str, options: _Options, by: str) -> Controlled:
         """Act on the invocation with this id. Raises RequestRefused."""
         invocation = _invocation(text)
         match control:
@@ -210,7 +211,7 @@ class Invocations:
                 wanted = await self._restarted(options, invocation)
             case _:
                 wanted = ControlRequest(control, invocation)
-        done = await self._control(wanted)
+        done = await self._control(replace(wanted, by=by))
         if done.status is ControlStatus.NOT_FOUND:
             raise _unknown(invocation)
         if done.status in _REFUSED:
@@ -225,7 +226,8 @@ class Invocations:
         if control is None:
             raise RequestRefused(400, f"mode '{mode[:32]}' is none of cancel, kill, purge")
         audit(request, mode=mode.lower())
-        await self._control(ControlRequest(control, _invocation(request.path_params["invocation"])))
+        invocation = _invocation(request.path_params["invocation"])
+        await self._control(ControlRequest(control, invocation, by=operator_of(request)))
         return Response(status_code=202)
 
     async def _control(self, wanted: ControlRequest) -> Controlled:

@@ -295,7 +295,7 @@ class LeaderRequests:
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         ticket, committed = self._ticket(reply)
-        command = wal.Operate(
+        fields = (
             ticket,
             request.invocation,
             request.control,
@@ -304,6 +304,9 @@ class LeaderRequests:
             request.copy_entries,
             request.protocol_version,
         )
+        command = wal.Operate(*fields)
+        if request.by is not None and self._context.cluster_format.has(Feature.OPERATORS):
+            command = wal.OperateAs(*fields, request.by)
         self._take(key, command, committed)
 
     def change_schedule(self, request: SubmitScheduleChange, reply: Reply) -> None:

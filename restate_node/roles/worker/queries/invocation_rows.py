@@ -26,6 +26,7 @@ from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import InvocationRecord, decode_invocation
 from restate_node.protocol.partition.journal_events import failure_of_pause, last_transient_error
 from restate_node.protocol.partition.lifecycle import arrivals
+from restate_node.protocol.partition.operations import NOTED, operations_of
 from restate_node.protocol.partition.stages import STAGES, Stage
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.roles.worker.invoker.context import Services
@@ -197,6 +198,19 @@ def _future_json(point: AwaitPoint) -> str:
     return msgspec.json.encode({name: singles}).decode()
 
 
+def _of_operations(read: Callable[[list[dict[str, Any]]], Any]) -> _Column:
+    """A column that only invocations have on which an operator has acted."""
+
+    def column(_: RawInvocationId, record: InvocationRecord) -> Any:
+        operations = [
+            {"operation": NOTED[one.control], "by": one.by, "at_ms": one.at_ms}
+            for one in operations_of(record)
+        ]
+        return read(operations) if operations else None
+
+    return column
+
+
 _STORED: Final[Mapping[str, _Column]] = {
     "partition_key": lambda i, _: partition_key_of_id(i),
     "id": lambda i, _: id_text(i),
@@ -240,6 +254,9 @@ _STORED: Final[Mapping[str, _Column]] = {
     "suspended_waiting_future_json": _of_point(_future_json),
     "completion_result": _completion_result,
     "completion_failure": _completion_failure,
+    "last_operation": _of_operations(lambda found: found[-1]["operation"]),
+    "last_operation_by": _of_operations(lambda found: found[-1]["by"]),
+    "operations_json": _of_operations(lambda found: msgspec.json.encode(found).decode()),
 }
 
 

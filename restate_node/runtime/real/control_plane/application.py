@@ -13,15 +13,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import structlog
 
 from restate_node.runtime.asgi import Headers, Message, Receive, Scope, Send
 from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
+from restate_node.types.messages.grpc_methods import COMMAND_HEADER, USER_HEADER
 from restate_node.types.messages.grpc_status import StatusCode
 
 logger = structlog.get_logger(__name__)
@@ -46,8 +48,14 @@ class RequestSender:
     is_local: bool
     """Whether the request arrived on the unix socket."""
     has_tls: bool
+    address: str = "socket"
+    user: str = ""
+    command: str = ""
+    """What `restatectl` says about itself."""
 
 
+SENDER: ContextVar[RequestSender] = ContextVar("sender")
+"""That of the request which the current task serves."""
 IsAdmitted = Callable[[RequestSender], bool]
 
 
@@ -72,8 +80,9 @@ class Application:
         self._is_admitted = is_admitted
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        path = scope["path"]
-        if self._is_admitted is not None and not self._is_admitted(_caller(scope)):
+        path, sender = scope["path"], _caller(scope)
+        SENDER.set(sender)
+        if self._is_admitted is not None and not self._is_admitted(sender):
             await self._refuse(scope, send)
         elif not is_grpc(scope):
             await answer_page(send, await self._page(path, scope["method"]))
@@ -114,6 +123,9 @@ def _caller(scope: Scope) -> RequestSender:
         authorization=headers.get(b"authorization", b"").decode("latin-1"),
         is_local=scope.get("client") is None,
         has_tls=scope.get("scheme") == "https",
+        address=(scope.get("client") or ["socket"])[0],
+        user=unquote(headers.get(USER_HEADER.encode(), b"").decode("latin-1")),
+        command=unquote(headers.get(COMMAND_HEADER.encode(), b"").decode("latin-1")),
     )
 
 

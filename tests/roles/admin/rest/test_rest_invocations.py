@@ -30,6 +30,7 @@ from restate_node.types.messages.invocations import (
 from tests.roles.admin.admin_world import HandLiveness, World, life
 from tests.roles.admin.rest.rest_world import Bench, manifest, service
 
+BY = "anonymous@test"
 ID = raw_id(1 << 63, 7)
 PATH = f"/invocations/{id_text(ID)}"
 UNKNOWN = "dp_14hZJ9Uizbmw6Oz6JIGSecN"
@@ -54,7 +55,7 @@ def bench() -> Bench:
 async def test_actions(bench: Bench, action: str, control: Control) -> None:
     """Goal: each action asks for its control."""
     assert (await bench.call("PATCH", f"{PATH}/{action}")).status == 200
-    assert bench.controls.asked == [ControlRequest(control, ID)]
+    assert bench.controls.asked == [ControlRequest(control, ID, by=BY)]
 
 
 @pytest.mark.parametrize(
@@ -153,7 +154,7 @@ async def test_restart_where(
     where, length, spoken = expected
     deployment = None if where is None else names[where]
     assert bench.controls.asked == [
-        ControlRequest(Control.RESTART_AS_NEW, ID, deployment, length, spoken)
+        ControlRequest(Control.RESTART_AS_NEW, ID, deployment, length, spoken, BY)
     ]
 
 
@@ -177,13 +178,13 @@ async def test_resume_elsewhere(bench: Bench) -> None:
     bench.controls.standing = PinnedService("Greeter", False, first, 6)
     for wanted, expected in (("latest", second), (first, first), ("keep", None)):
         assert (await bench.call("PATCH", f"{PATH}/resume?deployment={wanted}")).status == 200
-        assert bench.controls.asked.pop() == ControlRequest(Control.RESUME, ID, expected)
+        assert bench.controls.asked.pop() == ControlRequest(Control.RESUME, ID, expected, by=BY)
     for wanted in (names["OTHER"], names["OLD"], UNKNOWN, "zzz"):
         (await bench.call("PATCH", f"{PATH}/resume?deployment={wanted}")).refused(400)
     bench.controls.standing = PinnedService("Greeter", False, None, None)
     for wanted, expected in (("latest", None), (first, first)):
         assert (await bench.call("PATCH", f"{PATH}/resume?deployment={wanted}")).status == 200
-        assert bench.controls.asked.pop() == ControlRequest(Control.RESUME, ID, expected)
+        assert bench.controls.asked.pop() == ControlRequest(Control.RESUME, ID, expected, by=BY)
     bench.controls.standing = None
     (await bench.call("PATCH", f"{PATH}/resume?deployment=latest")).refused(404)
     assert bench.controls.asked == []

@@ -1,0 +1,120 @@
+"""Audits the methods of the control plane that change something.
+
+All handlers pass through here. A method counts as a change unless its name begins with a verb that
+only reads, so a new method cannot be forgotten.
+
+The port knows how a caller was admitted, but not its name. `restatectl` reports its user and its
+command, which the node cannot verify.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import Any, Final
+
+import msgspec
+from google.protobuf.message import Message
+
+from restate_node.access.audit import TEXT_CHARACTERS_MAX, Change, audited, without_credentials
+from restate_node.runtime.ports import Clock
+from restate_node.runtime.real.control_plane.application import SENDER, RequestSender
+from restate_node.runtime.real.control_plane.handlers import AnyHandler, UnaryHandler
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.messages.grpc_status import GrpcError
+
+READS: Final = re.compile(
+    r"(Get|List|Describe|Find|Plan|Explain|Query|Status|Verify|Read|Tail|Diagnose|Collect|Report"
+    r"|ClusterHealth)(?![a-z])"
+)
+POLLED: Final = frozenset({"RetireNode"})
+"""One command repeats these until the work is done. Only the first call gets an event."""
+POLL_PAUSE_S_MAX: Final = 5.0
+ITEMS_MAX: Final = 32
+DEPTH_MAX: Final = 4
+_SECRET: Final = re.compile(r"secret|token|password|credential")
+
+
+class ControlAudit:
+    """One for the control plane of a node."""
+
+    def __init__(self, name_of: Callable[[RequestSender], str], clock: Clock) -> None:
+        self._name_of = name_of
+        self._clock = clock
+        self._polled: tuple[object, float] = None, -math.inf
+
+    def around(self, handler: AnyHandler) -> AnyHandler:
+        """The same handler, with an event for each change."""
+        name = handler.method.name
+        if READS.match(name):
+            return handler
+        inner: Any = handler.handle
+
+        async def unary(request: Message) -> Any:
+            with self._audited(name, request):
+                return await inner(request)
+
+        async def stream(request: Message) -> AsyncIterator[Any]:
+            with self._audited(name, request):
+                async for response in inner(request):
+                    yield response
+
+        if isinstance(handler, UnaryHandler):
+            return replace(handler, handle=unary)
+        return replace(handler, handle=stream)
+
+    @contextmanager
+    def _audited(self, method: str, request: Message) -> Generator[None]:
+        sender, targets = SENDER.get(), list(_fields(request))
+        change = Change(self._name_of(sender), sender.address, "restatectl", method, targets)
+        claimed = {"user": sender.user, "command": sender.command}
+        change.details |= {key: text[:TEXT_CHARACTERS_MAX] for key, text in claimed.items() if text}
+        if getattr(request, "dry_run", False) or (method in POLLED and self._is_repeated(change)):
+            yield
+            return
+        with audited(change):
+            try:
+                yield
+            except Exception as error:
+                change.result = "failed"
+                change.details["status"] = (
+                    error.code.name if isinstance(error, GrpcError) else "INTERNAL"
+                )
+                self._polled = None, -math.inf
+                raise
+            change.result = "ok"
+
+    def _is_repeated(self, change: Change) -> bool:
+        (last, at_s), now_s = self._polled, self._clock.monotonic()
+        call = change.who, change.address, change.what, change.targets, dict(change.details)
+        self._polled = call, now_s
+        return call == last and now_s - at_s < POLL_PAUSE_S_MAX
+
+
+class _Named(msgspec.Struct):
+    name: str
+
+
+def _fields(message: Message, prefix: str = "") -> Iterator[str]:
+    """`name=value` for the numbers and names of a request, also if they are 0. Bytes are payloads:
+    of a JSON document, only its name is shown. URLs lose their credentials.
+    """
+    for field in message.DESCRIPTOR.fields if prefix.count(".") < DEPTH_MAX else ():
+        if field.has_presence and not message.HasField(field.name):
+            continue
+        found: Any = getattr(message, field.name)
+        for value in list(found)[:ITEMS_MAX] if field.is_repeated else [found]:
+            if isinstance(value, Message):
+                yield from _fields(value, f"{prefix}{field.name}.")
+            elif isinstance(value, bytes):
+                yield from _name_in(value) if field.name == "json" else ()
+            elif value is not False and value != "" and not _SECRET.search(field.name):
+                yield f"{prefix}{field.name}={without_credentials(str(value))}"
+
+
+def _name_in(document: bytes) -> Iterator[str]:
+    with suppress(*UNDECODABLE):
+        yield f"name={msgspec.json.decode(document, type=_Named).name}"
