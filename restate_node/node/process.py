@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -47,6 +48,7 @@ from restate_node.node.serving.http_ports import admin_server, main_ingress_serv
 from restate_node.node.serving.metrics import keep_sampling
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
+from restate_node.node.serving.readiness import report_readiness
 from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.protocol.process_plan import ProcessPlan, plan_processes
@@ -65,6 +67,7 @@ from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.host.core_limit import usable_cores
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.host.open_files import open_files_max
+from restate_node.runtime.real.host.service_manager import ServiceManager
 from restate_node.runtime.real.http.server import HttpServer
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.objects.store import open_objects
@@ -113,6 +116,15 @@ class StartError(Exception):
     """The process cannot start like this. The message is one line that says what to change."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Milestones:
+    """The last steps of a start, in their order."""
+
+    has_keys: asyncio.Event
+    listening: asyncio.Event = field(default_factory=asyncio.Event)
+    serving: asyncio.Event = field(default_factory=asyncio.Event)
+
+
 async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> int:
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
     plan = _plan(options)
@@ -128,10 +140,10 @@ async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> i
         raise StartError(str(error)) from None
     if options.checks_tokens:
         node.live.apply(settings)
-    has_keys = _keep_reloading(node, file)
-    serving = asyncio.Event()
+    reached = _Milestones(_keep_reloading(node, file))
+    report_readiness(ServiceManager(os.environ), node.tasks, reached.listening)
     watchdog = watch_process(
-        node.tasks, node.ports.meters, node.live, security, plan.main_bytes, serving
+        node.tasks, node.ports.meters, node.live, security, plan.main_bytes, reached.serving
     )
     security.warn_if_open(node.live)
     node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
@@ -139,7 +151,7 @@ async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> i
         sockets = _sockets(options, resources)
         await _serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         _stop_on_signals(node)
-        opening = _serve_clients(node, addresses, sockets, security, has_keys, serving)
+        opening = _serve_clients(node, addresses, sockets, security, reached)
         node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
         cause = await node.run()
     watchdog.stop()
@@ -243,14 +255,13 @@ async def _serve_clients(
     addresses: dict[str, ListenAddress],
     sockets: Mapping[str, Path],
     security: PortSecurity,
-    has_keys: asyncio.Event,
-    serving: asyncio.Event,
+    reached: _Milestones,
 ) -> None:
     """Open the ports for clients when the node is ready: earlier, they could only reject requests.
     Log that the node is ready when they listen.
     """
     await node.ready.until(bool)
-    await has_keys.wait()
+    await reached.has_keys.wait()
     structlog.contextvars.bind_contextvars(node=str(node.cache.me))
     servers: list[HttpServer] = []
     for name, build in CLIENT_PORTS:
@@ -260,8 +271,9 @@ async def _serve_clients(
             servers.append(server)
     for server in servers:
         await server.started.wait()
+    reached.listening.set()
     await _announce(node, addresses, security.open_ports(addresses))
-    serving.set()
+    reached.serving.set()
 
 
 def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> list[NamedAddress]:

@@ -1,0 +1,36 @@
+# Three nodes of restate-node with Restate's Helm chart. See docs/kubernetes.md.
+replicaCount: 3
+image:
+  repository: registry.example.com/restate-node
+  tag: "0.3.0"
+logging:
+  env_filter: warn,restate=info
+env:
+  - {name: RESTATE_CLUSTER_NAME, value: restate}
+  - {name: RESTATE_LOG_FORMAT, value: json}
+  - {name: RESTATE_DEFAULT_REPLICATION, value: "2"}
+  - {name: RESTATE_AUTO_PROVISION, value: "false"}
+  - {name: RESTATE_METADATA_CLIENT__ADDRESSES, value: "http://restate-cluster:5122/"}
+  # The chart keeps the grace period of Kubernetes, 30 seconds.
+  - {name: RESTATE_SHUTDOWN_TIMEOUT, value: 20s}
+  - {name: RESTATE_AUTH__MODE, value: require}
+  - {name: RESTATE_AUTH__TOKENS_FILE, value: /secrets/tokens.toml}
+  - name: RESTATE_CLUSTER_SECRET
+    valueFrom:
+      secretKeyRef: {name: restate, key: cluster-secret}
+extraVolumes:
+  - name: tokens
+    secret:
+      secretName: restate
+      items: [{key: tokens.toml, path: tokens.toml}]
+extraVolumeMounts:
+  - {name: tokens, mountPath: /secrets, readOnly: true}
+podSecurityContext:
+  seccompProfile: {type: RuntimeDefault}
+podDisruptionBudget:
+  maxUnavailable: 1
+resources:
+  requests: {cpu: 1, memory: 2Gi}
+  limits: {cpu: null, memory: 2Gi}
+storage:
+  size: 50Gi

@@ -1,0 +1,100 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: restate
+spec:
+  replicas: 3
+  serviceName: restate-cluster
+  # No node becomes ready before a majority runs.
+  podManagementPolicy: Parallel
+  # An update gives a node this time to catch up, before it stops the next one.
+  minReadySeconds: 60
+  selector:
+    matchLabels: {app.kubernetes.io/name: restate}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: restate}
+    spec:
+      # The pause in preStop, shutdown-timeout, and a margin.
+      terminationGracePeriodSeconds: 45
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: restate}
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: restate}
+      containers:
+        - name: restate
+          image: restate-node
+          args: [--config, /config/node.toml]
+          env:
+            - name: RESTATE_NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: RESTATE_ADVERTISED_HOST
+              value: $(RESTATE_NODE_NAME).restate-cluster
+            - name: RESTATE_CLUSTER_SECRET
+              valueFrom:
+                secretKeyRef: {name: restate, key: cluster-secret}
+          ports:
+            - {name: ingress, containerPort: 8080}
+            - {name: admin, containerPort: 9070}
+            - {name: node, containerPort: 5122}
+          startupProbe:
+            tcpSocket: {port: node}
+            periodSeconds: 2
+            failureThreshold: 150
+          # Not a health page: those fail while a disk is full, and a restart would not help.
+          livenessProbe:
+            tcpSocket: {port: node}
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /restate/health, port: ingress}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          lifecycle:
+            # The node serves new connections until the Service has removed it.
+            preStop:
+              exec: {command: [sleep, "5"]}
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /restate-data}
+            - {name: config, mountPath: /config, readOnly: true}
+            - {name: tokens, mountPath: /secrets, readOnly: true}
+            - {name: scratch, mountPath: /tmp}
+      volumes:
+        - name: config
+          configMap: {name: restate}
+        - name: tokens
+          secret:
+            secretName: restate
+            items: [{key: tokens.toml, path: tokens.toml}]
+        - name: scratch
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 50Gi}

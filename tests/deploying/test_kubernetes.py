@@ -1,0 +1,249 @@
+"""The manifests start a cluster, and Kubernetes accepts them."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from cryptography.hazmat.primitives import serialization
+
+from restate_node.node.config.loading import load_config
+from restate_node.protocol.access.exposure import is_side_door_open
+from restate_node.types.options.choices import AuthMode
+from restate_node.types.options.node import NodeOptions
+from tests.access.guarded_node import WITHIN_S, token, write_tokens
+from tests.access.provider import Signer
+from tests.process.node_processes import HOST, eventually, free_ports, guarded, http, run
+from tests.tidy.sources import ROOT
+
+FOLDER = ROOT / "config/kubernetes"
+SECRET = "a secret of some length"
+
+
+def read(name: str) -> list[Any]:
+    return list(yaml.safe_load_all((FOLDER / name).read_text()))
+
+
+OBJECTS = {
+    (one["kind"], one["metadata"]["name"]): one
+    for name in read("kustomization.yaml")[0]["resources"]
+    for one in read(name)
+}
+SET = OBJECTS["StatefulSet", "restate"]["spec"]
+POD = SET["template"]["spec"]
+[CONTAINER] = POD["containers"]
+FILES = OBJECTS["ConfigMap", "restate"]["data"]
+NAMES = [f"restate-{number}" for number in range(SET["replicas"])]
+
+
+def variables(listed: Sequence[Any], pod: str) -> dict[str, str]:
+    """The variables of a container, as a kubelet resolves them."""
+    found: dict[str, str] = {}
+    for one in listed:
+        match one:
+            case {"value": str(value)}:
+                found[one["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
+            case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
+                found[one["name"]] = pod
+            case _:
+                assert one["valueFrom"]["secretKeyRef"] == {
+                    "name": "restate",
+                    "key": "cluster-secret",
+                }
+                found[one["name"]] = SECRET
+    return found
+
+
+def sound_options(listed: Sequence[Any], text: str) -> NodeOptions:
+    loaded = load_config(["--config", "file"], variables(listed, NAMES[0]), lambda _: text)
+    options = loaded.options
+    assert loaded.warnings == loaded.notices == ()
+    assert options.auth.mode is AuthMode.REQUIRE and not is_side_door_open(options)
+    assert options.default_replication.copies == 2 and not options.auto_provision
+    return options
+
+
+def test_the_parts_fit() -> None:
+    """Goal: names, ports and times agree between Kubernetes and the node. How: load the options."""
+    options = sound_options(CONTAINER["env"], FILES["node.toml"])
+    assert {port["name"]: port["containerPort"] for port in CONTAINER["ports"]} == {
+        "node": options.bind_port,
+        "admin": options.admin.bind_port,
+        "ingress": options.ingress.bind_port,
+    }
+    addresses = [f"http://{name}.{SET['serviceName']}:5122/" for name in NAMES]
+    assert [*options.metadata_client.addresses] == addresses
+    assert options.advertised_address == addresses[0]
+    assert OBJECTS["Service", SET["serviceName"]]["spec"]["publishNotReadyAddresses"]
+    pause_s = int(CONTAINER["lifecycle"]["preStop"]["exec"]["command"][1])
+    assert pause_s + options.shutdown_timeout_ms / 1000 < POD["terminationGracePeriodSeconds"]
+    for (kind, _), one in OBJECTS.items():
+        selector = {} if kind == "ConfigMap" else one["spec"]["selector"]
+        assert (
+            selector.get("matchLabels", selector).items()
+            <= SET["template"]["metadata"]["labels"].items()
+        )
+
+
+def test_helm_and_the_operator_get_sound_options() -> None:
+    """Goal: their files contain no unknown option, and leave no port open. How: load them."""
+    [values], [resource] = read("helm/values.yaml"), read("operator/restate-cluster.yaml")
+    assert sound_options(values["env"], "").shutdown_timeout_ms < 30_000
+    spec = resource["spec"]
+    assert sound_options(spec["compute"]["env"], spec["config"]).shutdown_timeout_ms < 60_000
+
+
+class Pod:
+    """A process instead of a container. Its mounts are directories, and its ports are free ones."""
+
+    def __init__(self, directory: Path, name: str, stack: ExitStack) -> None:
+        self.name, self.root, self._stack = name, directory / name, stack
+        self.ports = dict(zip(("node", "admin", "ingress"), free_ports(3), strict=True))
+
+    def local(self, text: str, pods: Sequence[Pod]) -> str:
+        for pod in pods:
+            host = f"{pod.name}.{SET['serviceName']}"
+            text = text.replace(f"{host}:5122", f"{HOST}:{pod.ports['node']}").replace(host, HOST)
+        mounts = "|".join(mount["mountPath"] for mount in CONTAINER["volumeMounts"])
+        return re.sub(rf'(?<![^"])({mounts})\b', lambda path: f"{self.root}{path[0]}", text)
+
+    def start(self, pods: Sequence[Pod]) -> None:
+        mounts = {
+            one["name"]: Path(self.local(one["mountPath"], ())) for one in CONTAINER["volumeMounts"]
+        }
+        for path in mounts.values():
+            path.mkdir(parents=True, exist_ok=True)
+        for name, text in FILES.items():
+            (mounts["config"] / name).write_text(self.local(text, pods))
+        write_tokens(mounts["tokens"])
+        given = variables(CONTAINER["env"], self.name)
+        self.environment = {name: self.local(value, pods) for name, value in given.items()} | {
+            "RESTATE_BIND_IP": HOST,
+            "RESTATE_BIND_PORT": str(self.ports["node"]),
+            "RESTATE_ADMIN__BIND_PORT": str(self.ports["admin"]),
+            "RESTATE_INGRESS__BIND_PORT": str(self.ports["ingress"]),
+        }
+        command = ["restate-node", *(self.local(word, pods) for word in CONTAINER["args"])]
+        self.process = start(self._stack, command, self.root / "log", self.environment)
+
+    def passes(self, probe: str) -> bool:
+        if page := CONTAINER[probe].get("httpGet"):
+            return http(f"http://{HOST}:{self.ports[page['port']]}{page['path']}")[0] == 200
+        with socket.socket() as client:
+            return client.connect_ex((HOST, self.ports[CONTAINER[probe]["tcpSocket"]["port"]])) == 0
+
+    def wait_for(self, probe: str) -> None:
+        eventually(lambda: self.passes(probe), WITHIN_S, f"{probe} of {self.root / 'log'}")
+
+    def ctl(self, *words: str) -> str:
+        address = f"http://{HOST}:{self.ports['node']}"
+        done = run(["restatectl", "--address", address, *words], variables=self.environment)
+        assert done.code == 0, done
+        return done.out
+
+
+def start(
+    stack: ExitStack, command: Sequence[str], log: Path, environment: dict[str, str]
+) -> subprocess.Popen[bytes]:
+    with log.open("ab") as output:
+        process = subprocess.Popen(guarded(command), stdout=output, stderr=output, env=environment)
+    stack.callback(stack.enter_context(process).kill)
+    return process
+
+
+@pytest.mark.process
+def test_three_pods(tmp_path: Path) -> None:
+    """Goal: the manifests' arguments, variables and probes work. How: the steps of the manual, and
+    the replacement of a pod.
+    """
+    with ExitStack() as stack:
+        pods = [Pod(tmp_path, name, stack) for name in NAMES]
+        for pod in pods:
+            pod.start(pods)
+        for pod in pods:
+            pod.wait_for("startupProbe")
+            assert pod.passes("livenessProbe") and not pod.passes("readinessProbe")
+        pods[0].ctl("provision", "--yes")
+        for pod in pods:
+            pod.wait_for("readinessProbe")
+            assert http(f"http://{HOST}:{pod.ports['admin']}/deployments")[0] == 401
+        eventually(lambda: pods[1].ctl("status").count("Member") == 3, WITHIN_S, "three members")
+        pods[0].process.terminate()
+        assert pods[0].process.wait(POD["terminationGracePeriodSeconds"]) == 0
+        assert not pods[0].passes("livenessProbe") and pods[1].passes("readinessProbe")
+        pods[0].start(pods)
+        pods[0].wait_for("readinessProbe")
+    lines = [
+        json.loads(line) for pod in pods for line in (pod.root / "log").read_text().splitlines()
+    ]
+    assert [line for line in lines if line["level"] == "error"] == []
+
+
+@pytest.fixture
+def kubectl(tmp_path: Path) -> Iterator[list[str]]:
+    """The command, for an API server of its own on the loopback address."""
+    path = os.pathsep.join((os.environ["PATH"], str(tmp_path / "tools/bin")))
+    names = ("etcd", "kube-apiserver", "kubectl")
+    if not all(shutil.which(name) for name in names):
+        packages = ("etcd", "kubernetes-server", "kubernetes-client")
+        install = ("create", "-qy", "-p", tmp_path / "tools", "-c", "conda-forge", *packages)
+        subprocess.run(["micromamba", *install], check=True)
+    etcd, server, client = (str(shutil.which(name, path=path)) for name in names)
+    store, peers, api = (f"{HOST}:{port}" for port in free_ports(3))
+    forms = serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL
+    key, users = tmp_path / "key.pem", tmp_path / "users.csv"
+    key.write_bytes(Signer("k").key.private_bytes(*forms, serialization.NoEncryption()))
+    users.write_text(f"{token('admin')},admin,1,system:masters\n")
+    of_store = (
+        f"--data-dir={tmp_path}/etcd --listen-client-urls=http://{store} "
+        f"--advertise-client-urls=http://{store} --listen-peer-urls=http://{peers} "
+        f"--initial-advertise-peer-urls=http://{peers} --initial-cluster=default=http://{peers}"
+    )
+    of_server = (
+        f"--etcd-servers=http://{store} --bind-address={HOST} --advertise-address={HOST} "
+        f"--secure-port={api.partition(':')[2]} --cert-dir={tmp_path} --token-auth-file={users} "
+        f"--service-account-key-file={key} --service-account-signing-key-file={key} "
+        "--service-account-issuer=test --endpoint-reconciler-type=none "
+        "--service-cluster-ip-range=10.0.0.0/24"
+    )
+    command = [
+        client,
+        f"--kubeconfig={os.devnull}",
+        f"--server=https://{api}",
+        "--warnings-as-errors",
+    ]
+    command += [f"--certificate-authority={tmp_path}/apiserver.crt", f"--token={token('admin')}"]
+    command += [f"--cache-dir={tmp_path}/cache"]
+    with ExitStack() as stack:
+        start(stack, [etcd, *of_store.split()], tmp_path / "etcd.log", {})
+        start(stack, [server, *of_server.split()], tmp_path / "server.log", {})
+        eventually(lambda: http(f"http://{store}/health")[0] == 200, WITHIN_S, "etcd is up")
+        eventually(
+            lambda: run([*command, "get", "--raw=/readyz"]).code == 0, WITHIN_S, "it is ready"
+        )
+        yield command
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_an_api_server_accepts_the_manifests(kubectl: list[str]) -> None:
+    """Goal: no field is wrong, and pods are restricted. How: apply them where warnings count."""
+    for words in (
+        "create namespace restate",
+        "label namespace restate pod-security.kubernetes.io/warn=restricted",
+        f"apply --validate=strict -k {FOLDER}",
+    ):
+        done = run([*kubectl, *words.split(maxsplit=3)])
+        assert (done.code, done.err) == (0, ""), words
+    assert done.out.count(" created\n") == len(OBJECTS)
+    assert run([*kubectl, "-n", "restate", "create", "deployment", "open", "--image=x"]).code == 1
