@@ -38,6 +38,8 @@ from typing import Protocol, TypeAlias
 
 import msgspec
 
+from restate_node.types.execution import schema as registered
+
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Names in lower case, in the order of the wire; a name may occur more than once."""
 
@@ -64,6 +66,14 @@ class EndpointAddress:
     """The role with which a function is called; None uses the node's own permissions."""
     unpacks_zstd: bool = False
     """A function that takes compressed requests, and may compress its responses."""
+
+
+def address_of(deployment: registered.Deployment) -> EndpointAddress:
+    """Where and how a registered deployment is called."""
+    is_old = deployment.http_version is registered.HttpVersion.HTTP_11
+    version = HttpVersion.HTTP_1_1 if is_old else HttpVersion.NEGOTIATED
+    unpacks_zstd = deployment.compression is registered.Compression.ZSTD
+    return EndpointAddress(deployment.uri, version, deployment.assume_role_arn, unpacks_zstd)
 
 
 class RequestHead(msgspec.Struct, frozen=True):

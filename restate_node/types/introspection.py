@@ -204,10 +204,13 @@ SYS_JOURNAL = _table(
     """
     partition_key:u64 id index:u32 entry_type name completed:bool invoked_id invoked_target
     sleep_wakeup_at:time promise_name raw:bytes raw_length:u64 version:u32 entry_json
-    entry_lite_json appended_at:time
+    entry_lite_json appended_at:time value_start:bytes value_length:u64
     """,
     id_column="id",
 )
+"""`value_start` has the first bytes of an entry's payload, or of its failure's message."""
+
+VALUE_START_BYTES_MAX: Final = 4096
 
 SYS_JOURNAL_EVENTS = _table(
     "sys_journal_events",

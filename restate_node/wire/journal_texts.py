@@ -93,6 +93,11 @@ class EntryText:
     def lite_json(self) -> str:
         return _json(self.lite_content)
 
+    @property
+    def value(self) -> bytes | None:
+        """The payload, or the message of a failure, or the JSON of a list of keys."""
+        return next(_values_in(self.content), None)
+
 
 @dataclass(frozen=True, slots=True)
 class LargeText:
@@ -415,6 +420,18 @@ def _octets_in(content: object) -> Iterator[_Octets]:
                 yield from _octets_in(value)
         case _:
             pass
+
+
+def _values_in(content: dict[str, Any]) -> Iterator[bytes]:
+    for name, value in content.items():
+        if isinstance(value, _Octets):
+            yield value.value
+        elif name == "Failure":
+            yield value["message"].encode()
+        elif name == "state_keys":
+            yield _encode(value)
+        elif isinstance(value, dict):
+            yield from _values_in(cast("dict[str, Any]", value))
 
 
 def _numbers(octets: object) -> list[int] | msgspec.Raw:

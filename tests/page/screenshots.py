@@ -40,7 +40,7 @@ class View(NamedTuple):
 def stage(node: NodeProcess, page: Page) -> dict[str, View]:
     """Give the shop half a minute of customers, and a few payments that fail."""
     shop.register(node)
-    shop.limit(node, "mail", concurrency=5, rate={"count": 600, "per": "minute"})
+    shop.schedule(node, "heartbeat", "Greeter/greet", body="monitor", every="5s")
     chance = random.Random(1)
     for _ in range(200):
         delay, customer = f"?delay={chance.randrange(30_000)}ms", chance.choice(CUSTOMERS)
@@ -52,17 +52,39 @@ def stage(node: NodeProcess, page: Page) -> dict[str, View]:
     page.get_by_text("No invocation matches").wait_for()
     shop.send(node, "Cart/gus/checkout")
     stuck = [shop.failing_checkout(node, name, "no such column: iban") for name in CUSTOMERS[:3]]
+    stage_limits(node)
+    berlin = {"cron": "30 6 * * MON-FRI", "time_zone": "Europe/Berlin"}
+    shop.schedule(node, "restock", "Cart/shelf/add", body=shop.PEAR, **berlin)
+    shop.schedule(node, "subscription", "Payment/charge", body=CUSTOMERS[0], every="2s")
     return {
         "invocation": View(f"invocations/{stuck[-1]}", "attempt failed", "call Payment/charge"),
         "cancel": View(f"invocations/{stuck[0]}", "also reaches", "Cancel…"),
         "overview": View("", "no such column"),
         "invocations": View("invocations", "Retrying"),
-        "services": View("services", "600 per minute"),
+        "succeeded": View(f"invocations/{shop.send(node, 'Cart/hal/add', shop.PEAR)}", "succeeded"),
+        "flow": View("flow", "Names under wildcards"),
+        "rule": View("flow?name=mail", "Burst", "Edit…"),
+        "schedules": View("schedules", "no such column"),
+        "schedule": View("schedules/heartbeat", "Succeeded"),
+        "schedule-form": View("schedule-form?name=restock", "Your local time"),
+        "services": View("services", "Deployments"),
         "service": View("services/Cart", "Call add"),
         "state": View("state?service=Cart&key=anna", "Review…", "Edit"),
         "sql": View(f"sql?query={quote(QUERY)}", "Download", "Run"),
         "cluster": View("cluster", "Nodeset"),
     }
+
+
+def stage_limits(node: NodeProcess) -> None:
+    """Rules, and calls that wait for them."""
+    shop.limit(node, "mail", "Quota of the provider", rate={"count": 60, "per": "hour", "burst": 2})
+    shop.limit(node, "reports", concurrency=10)
+    shop.limit(node, "reports/*", "For each tenant", concurrency=2)
+    for _ in range(9):
+        shop.call(node, "restate/scope/mail/send/Greeter/greet", "Ada")
+    for tenant, calls in {"acme": 7, "globex": 1}.items():
+        for _ in range(calls):
+            shop.call(node, "restate/scope/reports/send/Greeter/linger", limit_key=tenant)
 
 
 def photograph(page: Page, name: str, directory: Path | None) -> None:

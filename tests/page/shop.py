@@ -45,6 +45,11 @@ async def greet(ctx: restate.Context, name: str) -> str:
     return f"Hello {name}"
 
 
+@greeter.handler(inactivity_timeout=timedelta(hours=1))
+async def linger(ctx: restate.Context) -> None:
+    await ctx.sleep(timedelta(minutes=30))
+
+
 @payment.handler()
 async def charge(ctx: restate.Context, customer: str) -> str:
     async def debit() -> str:
@@ -100,25 +105,39 @@ def cluster(
         end(nodes)
 
 
-def register(node: NodeProcess) -> str:
-    """Start a new deployment of the shop, register it, and return its address."""
-    address = serve_here(cart, payment, greeter)
+def register(node: NodeProcess, address: str | None = None) -> str:
+    """Register a deployment, by default a new one of the shop, and return its address."""
+    address = address or serve_here(cart, payment, greeter)
     body = json.dumps({"uri": address}).encode()
     url = f"{node.admin}/deployments"
     eventually(lambda: http(url, body)[0] in (200, 201), WITHIN_S, "registered", [node])
     return address
 
 
-def limit(node: NodeProcess, pattern: str, **limits: object) -> None:
+def limit(node: NodeProcess, pattern: str, description: str = "", **limits: object) -> None:
     """Set a rule of flow control."""
-    body = json.dumps([{"pattern": pattern, "limits": limits}]).encode()
-    request = Request(f"{node.admin}/limits/rules", body, JSON, method="PUT")
+    rule = {"pattern": pattern, "description": description, "limits": limits}
+    _change(node, "PUT", "limits/rules", [rule])
+
+
+def schedule(
+    node: NodeProcess, name: str, target: str, method: str = "POST", **fields: object
+) -> None:
+    """Create a schedule, or replace it with PUT."""
+    path = "schedules" if method == "POST" else f"schedules/{name}"
+    _change(node, method, path, {"name": name, "target": target, **fields})
+
+
+def _change(node: NodeProcess, method: str, path: str, body: object) -> None:
+    request = Request(f"{node.admin}/{path}", json.dumps(body).encode(), JSON, method=method)
     urlopen(request, timeout=WITHIN_S).close()
 
 
-def call(node: NodeProcess, path: str, argument: object = None) -> Any:
+def call(node: NodeProcess, path: str, argument: object = None, limit_key: str = "") -> Any:
     """The answer of the ingress."""
     request = Request(f"{node.ingress}/{path}", method="POST")
+    if limit_key:
+        request.add_header("x-restate-limit-key", limit_key)
     if argument is not None:
         request.data = json.dumps(argument).encode()
         request.add_header("content-type", "application/json")

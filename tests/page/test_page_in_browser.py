@@ -8,9 +8,8 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from playwright.sync_api import Locator, Page, Route, ViewportSize, expect
+from playwright.sync_api import Page, Route, expect
 
-from tests.page.browser import PHONE
 from tests.page.shop import (
     PEAR,
     WITHIN_S,
@@ -23,29 +22,11 @@ from tests.page.shop import (
     register,
     send,
 )
+from tests.page.steps import MARKUP, card, check_views, confirm, press, see, visit
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
 
 pytestmark = pytest.mark.process
-
-MARKUP = "<img src=x onerror=alert(1)>'/?#%&"
-
-
-def visit(page: Page, node: NodeProcess, view: str) -> None:
-    page.goto(f"{node.admin}/ui/#/{view}")
-
-
-def press(within: Page | Locator, name: str) -> None:
-    within.get_by_role("button", name=name, exact=True).click()
-
-
-def see(page: Page, text: str) -> None:
-    expect(page.locator("body")).to_contain_text(text)
-
-
-def confirm(page: Page, verb: str) -> None:
-    press(page.get_by_role("dialog"), verb)
-    expect(page.get_by_role("dialog")).to_have_count(0)
 
 
 def test_first_steps(page: Page, tmp_path: Path) -> None:
@@ -127,7 +108,7 @@ def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     press(page, "Kill…")
     see(page, "also reaches 1 call")
     confirm(page, "Kill")
-    see(page, "failed, and is not retried")
+    see(page, "was killed, and has undone nothing")
     visit(page, node, f"invocations/{send(node, 'Cart/ben/reenter')}")
     see(page, "wait for each other")
 
@@ -139,7 +120,7 @@ def test_a_wait_for_a_limit_is_explained(page: Page, node: NodeProcess) -> None:
     visit(page, node, f"invocations/{sent[-1]['invocationId']}")
     see(page, "held by Cart/finn/add, which waits for rate limit mail: 1 per hour, 0 before it.")
     page.locator(".why").get_by_role("link", name="mail").click()
-    expect(page.get_by_role("row", name="mail")).to_contain_text("1 per hour")
+    expect(card(page, "Rules")).to_contain_text("1 per hour")
 
 
 @pytest.mark.slow
@@ -152,7 +133,7 @@ def test_a_filter_selects_what_is_cancelled(page: Page, node: NodeProcess) -> No
     page.keyboard.type("/bulk-\n")
     see(page, "3 invocations")
     page.get_by_label("Key", exact=True).fill("bulk-1")
-    press(page, "Filter")
+    see(page, "2 invocations")
     page.reload()
     press(page, "Cancel…")
     see(page, "This changes 2 invocations")
@@ -240,13 +221,7 @@ def test_hostile_text_stays_text_at_both_sizes(page: Page, node: NodeProcess) ->
         "cluster": "Nodeset",
         f"sql?query={key}": "sys_inbox",
     }
-    for view, expected in views.items():
-        visit(page, node, view)
-        see(page, expected)
-        assert page.locator("main img").count() == 0, view
-        for size in (PHONE, ViewportSize(width=1600, height=900)):
-            page.set_viewport_size(size)
-            assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], view
+    check_views(page, node, views)
 
 
 @pytest.mark.slow

@@ -66,8 +66,12 @@ def test_handlers_get_no_headers_of_the_operator(node: NodeProcess) -> None:
 def test_options(tmp_path: Path) -> None:
     """Goal: read-only stops browsers and no other client; a disabled page leaves the API."""
     with cluster(tmp_path / "a", 1, "admin.web-ui-read-only = true") as [node]:
-        assert json.loads(ask(node, "/ui/api/cluster", {}, origin=node.admin)[2])["read_only"]
-        for path, status in {SEND: 403, "/deployments": 403, "/query": 400}.items():
+        about = json.loads(ask(node, "/ui/api/cluster", {}, origin=node.admin)[2])
+        assert about["read_only"] and about["may"] == []
+        changes = (SEND, "/deployments", "/schedules", "/limits/rules/bulk-delete")
+        preview = "/internal/services/None/serdes/decode/run/input"
+        reads = {"/query": 400, "/ui/api/next-runs": 422, preview: 404}
+        for path, status in (dict.fromkeys(changes, 403) | reads).items():
             assert ask(node, path, {}, origin=node.admin)[0] == status
         assert ask(node, "/deployments", {})[0] == 422
     with cluster(tmp_path / "b", 1, "admin.disable-web-ui = true") as [node]:

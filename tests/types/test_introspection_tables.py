@@ -24,8 +24,12 @@ CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""
 OURS = {"rate_count", "rate_per", "rate_burst", "waits_for"}
 OURS |= {"last_operation", "last_operation_by", "operations_json"}
-OUR_SCOPE = {"sys_inbox", "sys_keyed_service_status"}
-"""Tables that have the column `scope` only here."""
+OURS_IN = {
+    "sys_inbox": {"scope"},
+    "sys_keyed_service_status": {"scope"},
+    "sys_journal": {"value_start", "value_length"},
+}
+"""Columns whose names Restate has in other tables."""
 NAMES = {
     ColumnType.TEXT: "Utf8",
     ColumnType.BYTES: "Binary",
@@ -55,7 +59,7 @@ def described(table: SqlTable) -> list[str]:
             return text
         return text.replace("Utf8", "LargeUtf8").replace("Binary", "LargeBinary")
 
-    ours = OURS | {"scope"} if table.name in OUR_SCOPE else OURS
+    ours = OURS | OURS_IN.get(table.name, set())
     return [
         f"{column.name} {name(column.type)}" for column in table.columns if column.name not in ours
     ]

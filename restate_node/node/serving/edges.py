@@ -180,6 +180,7 @@ def admin_api(node: Node) -> AsgiApplication:
             gate=node.live.gates.admin,
             nodes=node.cache.nodes,
             registry=registry,
+            services=node.ports.services,
             patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
             controls=InvocationControl(node.parts.calls, node.ports.stream()),
             schedules=schedule_control(node, node.ports.stream()),

@@ -1,6 +1,6 @@
 """Checks the schedules that users write, and shows stored ones in the same terms.
 
-Driven by `roles.admin.schedules`.
+Driven by `roles.admin.schedules`, and by the page for its preview.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from restate_node.types.execution.schedule_documents import NewSchedule, Schedul
 from restate_node.types.execution.schedules import (
     Create,
     FormerRun,
+    Moment,
     Overlap,
     Run,
     Schedule,
@@ -42,6 +43,7 @@ from restate_node.types.execution.targets import Target
 
 BODY_BYTES_MAX: Final = 32 * 1024
 TEXT_CHARACTERS_MAX: Final = 512
+NEXT_RUNS_MAX: Final = 5
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 _NO_MOMENT: Final = "the schedule has no moment in the future: check its rule and end"
 
@@ -81,6 +83,16 @@ def update_of(
                 "wait for them, or pause it to drop them"
             )
     return Update(schedule, retention, at_ms, first)
+
+
+def next_runs(new: NewSchedule, zones: Zones, now_ms: int) -> list[datetime]:
+    """When the first runs after now would start, with their jitter. Raises InvalidSchedule."""
+    _check_texts(new)
+    timetable, moments = Timetable(new.name, _timing(new), zones), list[Moment]()
+    while len(moments) < NEXT_RUNS_MAX and (moment := timetable.after(now_ms)):
+        moments.append(moment)
+        now_ms = moment.at_ms
+    return [utc_of(moment.due_ms) for moment in moments]
 
 
 def view_of(record: ScheduleRecord) -> ScheduleView:

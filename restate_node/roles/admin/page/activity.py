@@ -1,8 +1,9 @@
 """What services do now: counts, failures, rates and latencies, computed once for all open pages.
 
-Each query is answered from the index of invocations, and reads a bounded number of rows. So the
-cost does not grow with the invocations that are retained. A result says where a bound has cut it.
-The node queries only when a page asks, and at most a fifth of the time.
+Each query is answered from the index of invocations, and reads a bounded number of rows, besides
+those that were killed or cancelled in the window: these are no failures, and must not hide one. So
+the cost does not grow with the invocations that are retained. A result says where a bound has cut
+it. The node queries only when a page asks, and at most a fifth of the time.
 """
 
 from __future__ import annotations
@@ -29,11 +30,15 @@ FAILURES_MAX: Final = 200
 FRESH_S: Final = 1.5
 IDLE_FACTOR: Final = 4
 
+_STOPPED: Final = """completion_failure in
+    ('[409] killed', '[409] canceled', '[409] cancelled', '[409] Canceled', '[409] Cancelled')"""
+"""As the node and the SDKs spell it. `status.js` has the same list."""
 _COUNTS: Final = """
     select target_service_name as service, status, count(*) as count
     from sys_invocation group by target_service_name, status"""
 _COMPLETIONS: Final = """
-    select target_service_name as service, completion_result as result,
+    select target_service_name as service,
+        case when {stopped} then 'stopped' else completion_result end as result,
         cast(completed_at as bigint) as end_ms,
         cast(coalesce(scheduled_start_at, created_at) as bigint) as start_ms
     from sys_invocation_status where status = 'completed' and completed_at >= '{since}'
@@ -72,11 +77,13 @@ class Activity:
         now_ms = self._clock.unix_ms()
         since = moment_text(now_ms - WINDOW_MS)
         counts = await self._rows(_COUNTS)
-        completions = await self._rows(_COMPLETIONS.format(since=since, limit=COMPLETIONS_MAX))
+        sql = _COMPLETIONS.format(stopped=_STOPPED, since=since, limit=COMPLETIONS_MAX)
+        completions = await self._rows(sql)
         failures: list[Row] = []
         for condition in (
             "status in ('backing-off', 'paused')",
-            f"status = 'completed' and completion_result = 'failure' and completed_at >= '{since}'",
+            f"status = 'completed' and completion_result = 'failure' and completed_at >= '{since}'"
+            f" and not {_STOPPED}",
         ):
             sql = _FAILURES.format(condition=condition, limit=FAILURES_MAX)
             failures += failure_groups(await self._rows(sql))
@@ -125,6 +132,7 @@ def _figures(rows: list[Row], now_ms: int, window_ms: int) -> Row:
     return {
         "completed": completed,
         "failed": failed,
+        "stopped": sum(row["result"] == "stopped" for row in rows),
         "p50_ms": latencies[len(rows) // 2] if rows else None,
         "p99_ms": latencies[len(rows) * 99 // 100] if rows else None,
     }

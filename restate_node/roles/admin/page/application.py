@@ -5,6 +5,7 @@
     POST /ui/api/cluster         page.cluster_map, page.peers
     POST /ui/api/activity        page.activity
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
+    POST /ui/api/next-runs       when a schedule would run
     POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
     any other path               the admin API, which the page uses for everything else
 
@@ -19,6 +20,7 @@ import re
 from dataclasses import dataclass
 from typing import Annotated, Final
 from urllib.parse import quote, urlencode
+from zoneinfo import ZoneInfo
 
 import msgspec
 from starlette.requests import Request
@@ -28,6 +30,8 @@ from restate_node.access.gate import Gate
 from restate_node.protocol.access.credentials import credentials_of
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
+from restate_node.protocol.schedules.definition import next_runs
+from restate_node.protocol.schedules.timetable import InvalidSchedule
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.cluster_map import cluster_map
 from restate_node.roles.admin.page.files import file_response
@@ -41,8 +45,13 @@ from restate_node.roles.admin.sql.errors import QueryError
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
 from restate_node.types.access import AccessRole
+from restate_node.types.execution.schedule_documents import NewSchedule
 
-_ONLY_READS: Final = re.compile(r"(/v\d)?/query|/ui/api/(cluster|activity)")
+_ONLY_READS: Final = re.compile(
+    r"(/v\d)?/(query|internal/services/[^/]+/serdes/.+)|/ui/api/(cluster|activity|next-runs)"
+)
+_CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
+"""The roles that controls of the page need."""
 _SENT_HEADERS: Final = frozenset(
     (b"content-type", b"content-length", b"idempotency-key", b"x-restate-limit-key")
 )
@@ -80,6 +89,7 @@ class PageApplication:
             AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
             AdminPath("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
             AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
+            AdminPath("POST", "/ui/api/next-runs", self._next_runs, "Times of runs", role=read),
             AdminPath("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),
         ]
         self._handlers = {(one.method, one.path): guarded(one, sources.gate) for one in self.paths}
@@ -131,6 +141,7 @@ class PageApplication:
             "fingerprint": self._fingerprint,
             "peers": await self._peers.addresses(),
             "read_only": sources.read_only,
+            "may": () if sources.read_only else _CHANGES,
             "schema_version": metadata.schema.value.version,
             "now_ms": sources.clock.unix_ms(),
         }
@@ -141,6 +152,15 @@ class PageApplication:
             return json_response(200, await self._sources.activity.summary())
         except QueryError as error:
             raise RequestRefused(503, str(error)) from None
+
+    async def _next_runs(self, request: Request) -> Response:
+        """A mistake is an answer here, because the page asks while the user types."""
+        new = await read(request, NewSchedule)
+        try:
+            runs = next_runs(new, ZoneInfo, self._sources.clock.unix_ms())
+        except InvalidSchedule as error:
+            return json_response(200, {"runs": [], "mistake": str(error)})
+        return json_response(200, {"runs": runs})
 
     async def _send(self, request: Request) -> Response:
         """Pass the request to the ingress as a send. The ingress checks all of it."""

@@ -7,6 +7,7 @@
     /invocations …                                   rest.invocations
     /schedules …                                     rest.schedules
     /limits/rules /vqueues …                         rest.limits
+    /internal/services/…/serdes …                    rest.previews
     /query                                           the handler in `AdminSources`
 
 Tools may put the version of the API that they use before a path: `/v3/deployments`. All supported
@@ -51,12 +52,14 @@ from restate_node.roles.admin.rest.guard import closed, forbidden, guarded
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
 from restate_node.roles.admin.rest.limits import LimitHandlers
 from restate_node.roles.admin.rest.paths import AdminPath, describe, paths_of
+from restate_node.roles.admin.rest.previews import Previews
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.asgi import Receive, Scope, Send
+from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
 from restate_node.types.access import AccessRole
 from restate_node.types.execution.schema import HandlerDefaults
@@ -75,6 +78,7 @@ class AdminSources:
     gate: Gate
     nodes: Watch[NodesConfiguration]
     registry: SchemaRegistry
+    services: ServiceTransport
     patcher: Patches
     controls: Controls
     page_rule: PageRule
@@ -151,6 +155,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         *invocations.paths(),
         *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
         *paths_of(LimitHandlers(sources.flow)),
+        *Previews(sources.registry.watch, sources.services).paths(),
         AdminPath(
             "POST",
             "/query",

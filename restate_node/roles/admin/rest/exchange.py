@@ -76,7 +76,7 @@ async def read(request: Request, shape: type[Body], *, mismatch: int = 422) -> B
     if not is_json(request.headers.get("content-type", "")):
         raise RequestRefused(415, "send the header content-type: application/json")
     try:
-        return msgspec.json.decode(utf8_json(await _body(request)), type=shape)
+        return msgspec.json.decode(utf8_json(await read_bytes(request)), type=shape)
     except msgspec.ValidationError as error:
         raise _unexpected(mismatch, error, shape) from None
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
@@ -116,8 +116,8 @@ def duration_ms(name: str, text: str | None) -> int | None:
         ) from None
 
 
-async def _body(request: Request) -> bytes:
-    """The whole body, unless it is too large; raises ClientDisconnect."""
+async def read_bytes(request: Request) -> bytes:
+    """The whole body, unless it is too large. Raises RequestRefused, ClientDisconnect."""
     body = bytearray()
     async for chunk in request.stream():
         body += chunk

@@ -13,14 +13,12 @@ from urllib.parse import quote
 
 from restate_node.protocol.invocation.retry import BUSY, wait_asked_for_ms
 from restate_node.runtime.services import (
-    EndpointAddress,
     Headers,
-    HttpVersion,
     RequestHead,
     ResponseHead,
+    address_of,
 )
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution import schema as registered
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     PROTOCOL_VERSION_MAX,
@@ -62,7 +60,7 @@ class Destination:
         self.pin = Pinned(deployment.id, protocol_version) if pins else None
         """The first entries pin the invocation to this deployment. Before that, another attempt may
         use a newer one."""
-        self.address = _address_of(deployment)
+        self.address = address_of(deployment)
         self.is_bidirectional = deployment.mode is ProtocolMode.BIDIRECTIONAL
         self.has_state = handler.kind.is_keyed
         self.content_type = f"{CONTENT_TYPE}{protocol_version}"
@@ -158,10 +156,3 @@ class Destinations:
             text = f"{deployment.uri} and this server have no protocol version in common"
             return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
         return Destination(deployment, handler, version, pins=pinned is None)
-
-
-def _address_of(deployment: Deployment) -> EndpointAddress:
-    is_old = deployment.http_version is registered.HttpVersion.HTTP_11
-    version = HttpVersion.HTTP_1_1 if is_old else HttpVersion.NEGOTIATED
-    unpacks_zstd = deployment.compression is registered.Compression.ZSTD
-    return EndpointAddress(deployment.uri, version, deployment.assume_role_arn, unpacks_zstd)

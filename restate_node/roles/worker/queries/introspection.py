@@ -42,7 +42,7 @@ from restate_node.protocol.partition.tables import (
     service_prefix,
     successor,
 )
-from restate_node.protocol.partition.value_table import large_value_in, size_of
+from restate_node.protocol.partition.value_table import large_value_in, read_piece, size_of
 from restate_node.roles.worker.queries import flow_rows
 from restate_node.roles.worker.queries.invocation_lists import read_listed
 from restate_node.roles.worker.queries.invocation_rows import (
@@ -277,12 +277,24 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
         "sleep_wakeup_at": text.wake_up_ms,
         "promise_name": text.promise,
     }
+    if not wanted.isdisjoint(("value_start", "value_length")) and (value := text.value) is not None:
+        values |= _start_of(view, value)
     if text.call is not None:
         target = (text.call.service, text.call.key, text.call.handler)
         values["invoked_target"] = "/".join(part for part in target if part)
         callee = called.invocation
         values["invoked_id"] = None if callee is None else id_text(callee)
     return values
+
+
+def _start_of(view: View, value: bytes) -> Values:
+    """Of a large value, this reads one piece."""
+    large = large_value_in(view.store, value)
+    start = value if large is None else read_piece(view.store, large.reference, 0)
+    return {
+        "value_start": start[: sql.VALUE_START_BYTES_MAX],
+        "value_length": len(value) if large is None else large.size_bytes,
+    }
 
 
 def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:

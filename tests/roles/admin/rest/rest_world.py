@@ -61,12 +61,14 @@ class Answering:
 
     backlog_bytes = 0
 
-    def __init__(self, head: ResponseHead, body: bytes) -> None:
+    def __init__(self, head: ResponseHead, body: bytes, sent: list[bytes] | None = None) -> None:
         self._head = head
+        self._sent = sent
         self._pieces = [body] if body else []
 
     def send(self, data: bytes) -> None:
-        raise AssertionError("discovery has no body")
+        assert self._sent is not None, "discovery has no body"
+        self._sent.append(data)
 
     async def drained(self) -> None:
         return
@@ -96,16 +98,22 @@ class Endpoints:
     status: int = 200
     losses: list[FailureCause | int] = field(default_factory=list[FailureCause | int])
     """How the next attempts end: before there is an answer, or with this status."""
+    sent: list[bytes] = field(default_factory=list[bytes])
+    """The bodies of requests for previews."""
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
         self.asked.append((address, head))
         loss = self.losses.pop(0) if self.losses else None
+        sent = self.sent if head.path.startswith("/serdes/") else None
         if isinstance(loss, int):
-            return Answering(ResponseHead(loss, (), HttpVersion.HTTP_2), b"not ready")
+            return Answering(ResponseHead(loss, (), HttpVersion.HTTP_2), b"not ready", sent)
         if loss is not None:
             raise ExchangeBroken(address, loss, "it was not to be")
         if address.uri not in self.manifests:
             raise ServiceUnreachable(address, self.failure, "it did not work")
+        if sent is not None:
+            html = (("content-type", "text/html"),)
+            return Answering(ResponseHead(200, html, HttpVersion.HTTP_2), b"translated", sent)
         version = address.http_version
         if version is HttpVersion.NEGOTIATED:
             version = HttpVersion.HTTP_2
@@ -203,6 +211,7 @@ class Bench:
                 gate=Gate("admin", StoppedClock(), Meters(), is_for_page=True),
                 nodes=self.cache.nodes,
                 registry=registry,
+                services=self.endpoints,
                 patcher=self.patches,
                 controls=self.controls,
                 no_room=lambda: self.no_room,

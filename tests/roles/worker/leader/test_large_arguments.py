@@ -56,6 +56,9 @@ def test_a_large_argument_is_sent_while_it_is_read(
             ReadRows(P0, "sys_journal", invocation=call.id, columns=("index", "raw_length"))
         )
         assert rows.rows[0][1] > 300_000 and len(rows.rows) == 2, "the argument is still sent"
+        columns = ("value_start", "value_length")
+        rows = await worker.ask(ReadRows(P0, "sys_journal", invocation=call.id, columns=columns))
+        assert rows.rows[:2] == [[pieces[0][:4096], 300_000], [b"now", 3]]
         assert (await ended(worker, call.id)).outcome == Success(b"now")
 
     run(main, seed)

@@ -5,7 +5,7 @@ import { query, request, sql, Unreachable } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count } from "./format.js";
-import { deploymentOf, mayWrite, newerDeployment, serviceNamed } from "./session.js";
+import { deploymentOf, may, newerDeployment, serviceNamed } from "./session.js";
 import { invocationLink, statusBadge } from "./status.js";
 import { button, checkbox, notice, select, snippet, toast } from "./widgets.js";
 
@@ -86,19 +86,19 @@ const listOf = (invocations) =>
     invocations.map((one) => h("li.row", invocationLink(one), statusBadge(one))),
   );
 
-const effectOf = (action, from) => [
+const effectOf = (action, step) => [
   action.isDangerous ? notice("bad", action.effect) : h("p", action.effect),
   action === RESTART &&
     notice(
       "warn",
-      from
-        ? `It keeps the entries 0 to ${from} with their results. Every later step runs again.`
+      step
+        ? `It keeps the steps before step ${step.number} with their results. The others run again.`
         : "Every step runs again, with its side effects.",
     ),
 ];
 
 function isPossible(action, invocation) {
-  if (!mayWrite() || !action.statuses.includes(invocation.status)) return false;
+  if (!may("operate") || !action.statuses.includes(invocation.status)) return false;
   const handlers = serviceNamed(invocation.target_service_name)?.handlers;
   const handler = handlers?.find(({ name }) => name === invocation.target_handler_name);
   return action !== RESTART || (invocation.journal_size > 0 && handler?.ty !== "Workflow");
@@ -113,26 +113,26 @@ export const actionButtons = (invocation) =>
       }),
   );
 
-export const restartButton = (invocation, { index }) =>
-  index > 0 &&
+export const restartButton = (invocation, step) =>
+  step.number > 0 &&
   isPossible(RESTART, invocation) &&
-  button("Restart from this step…", () => confirm(RESTART, invocation, index - 1), {
+  button("Restart from this step…", () => confirm(RESTART, invocation, step), {
     class: "small",
   });
 
-function confirm(action, invocation, from) {
+function confirm(action, invocation, step) {
   const pinned = invocation.pinned_deployment_id;
   const latest = newerDeployment(invocation);
   const next = pinned ?? serviceNamed(invocation.target_service_name)?.deployment_id;
   const isOutdated = action.path === "resume" && latest;
-  const parameters = { from, deployment: isOutdated ? "keep" : null };
+  const parameters = { from: step && step.index - 1, deployment: isOutdated ? "keep" : null };
   openDialog({
     title: `${action.verb}: ${invocation.target}`,
     verb: action.verb === "Cancel" ? "Cancel invocation" : action.verb,
     isDangerous: action.isDangerous,
     preview: () => action.reachesCalls && openCalls(invocation.id),
     render: (calls) => [
-      effectOf(action, from),
+      effectOf(action, step),
       calls && reach(calls),
       isOutdated
         ? deploymentChoice(parameters, pinned, latest)
@@ -197,7 +197,7 @@ function reach(calls) {
 export const bulkButtons = (rows, condition) =>
   ACTIONS.map(
     (action) =>
-      mayWrite() &&
+      may("operate") &&
       rows.some(({ status }) => action.statuses.includes(status)) &&
       button(`${action.verb}…`, () => confirmBulk(action, condition), { class: "small" }),
   );
@@ -210,7 +210,8 @@ function confirmBulk(action, condition) {
     verb: `${action.verb.split(" ")[0]} all`,
     isDangerous: action.isDangerous,
     preview: () =>
-      query(sql`select id, target, status, completion_result from sys_invocation
+      query(sql`select id, target, status, completion_result,
+      left(completion_failure, 20) as completion_failure from sys_invocation
       where ${where} order by created_at desc limit ${BULK_MAX}`),
     render: (rows) => [
       snippet(String(where)),

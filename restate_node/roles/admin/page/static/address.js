@@ -12,6 +12,7 @@ export const filled = (form) => Object.fromEntries(Object.entries(form).filter((
 export const to = (path, parameters = {}) => `#/${path}${search(parameters)}`;
 export const toInvocation = (id) => to(`invocations/${id}`);
 export const toService = (name, handler) => to(`services/${encodeURIComponent(name)}`, { handler });
+export const toSchedule = (name) => to(`schedules/${encodeURIComponent(name)}`);
 
 export const go = (address) => location.assign(address);
 

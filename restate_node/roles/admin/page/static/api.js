@@ -6,20 +6,22 @@ const TIMEOUT_MS = 75_000; // The node ends a query earlier, and says why.
 /** The node did not answer. A change may have happened nevertheless. */
 export class Unreachable extends Error {}
 
-/** Returns the JSON of the answer. A `body` that is a string is sent as it is. */
+/** Returns the JSON of the answer. A `body` that is a string or bytes is sent as it is. */
 export async function request(method, path, body, options = {}) {
-  const { headers, reviver, signal = AbortSignal.timeout(TIMEOUT_MS) } = options;
+  const { headers, reviver, wantsBytes, signal = AbortSignal.timeout(TIMEOUT_MS) } = options;
   const content = body === undefined ? {} : { "content-type": "application/json" };
   const wanted = new Request(`../${path}`, {
     method,
     signal,
     headers: { accept: "application/json", ...content, ...headers },
-    body: typeof body === "string" ? body : JSON.stringify(body),
+    body: typeof body === "string" || body instanceof Uint8Array ? body : JSON.stringify(body),
   });
   const response = await fetch(wanted).catch(() => {
     throw new Unreachable("The node did not answer.");
   });
-  const text = await boundedText(response);
+  const blob = await boundedBody(response);
+  if (wantsBytes && response.ok) return new Uint8Array(await blob.arrayBuffer());
+  const text = await blob.text();
   const isJson = response.headers.get("content-type")?.includes("json");
   const answer = isJson && text ? JSON.parse(text, reviver) : null;
   if (response.ok) return answer;
@@ -27,20 +29,26 @@ export async function request(method, path, body, options = {}) {
   throw new Error(answer?.message ?? `The request failed with status ${response.status}.`);
 }
 
-async function boundedText(response) {
+async function boundedBody(response) {
   const reader = response.body?.getReader();
-  if (!reader) return "";
+  if (!reader) return new Blob();
   const chunks = [];
   for (let size = 0; size <= ANSWER_BYTES_MAX; size += chunks.at(-1).length) {
     const { done, value } = await reader.read().catch(() => {
       throw new Error("The answer broke off: it was too large, or a node failed.");
     });
-    if (done) return new Blob(chunks).text();
+    if (done) return new Blob(chunks);
     chunks.push(value);
   }
   await reader.cancel();
   throw new Error("The answer is too large for this page.");
 }
+
+/** A reviver that keeps the text of numbers, such as large integers, in browsers that can. */
+export const exactly = (_, value, context) =>
+  typeof value === "number" && context && String(value) !== context.source
+    ? JSON.rawJSON(context.source)
+    : value;
 
 let lastQuery = Promise.resolve();
 

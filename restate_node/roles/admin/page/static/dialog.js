@@ -11,13 +11,13 @@ let opened = 0;
 /** `preview` loads what `render` shows. The button `verb` passes the same to `act`. */
 export function openDialog({ title, verb, isDangerous, preview, render, act }) {
   const own = { key: ++opened, title, verb, isDangerous, render };
-  own.previewing = task(async () => (own.data = await preview?.()));
+  own.previewing = task(async () => (own.data = await preview()));
   own.acting = task(async () => {
     await act(own.data).finally(refresh);
     if (shown === own) closeDialog();
   });
   shown = own;
-  own.previewing.run();
+  if (preview) own.previewing.run();
   redraw();
 }
 
@@ -33,19 +33,24 @@ export function dialog() {
     { key, "aria-label": title, onclose },
     h("h2", title),
     h(
-      ".stack",
-      isReady ? render(data) : (failure(previewing.error) ?? loading()),
-      failure(acting.error),
-      acting.error instanceof Unreachable && h("p", "The change may have happened. Check first."),
-    ),
-    h(
-      "footer.actions",
-      button("Close", closeDialog, { autofocus: true }),
-      verb &&
-        button(verb, acting.run, {
-          class: isDangerous ? "danger" : "primary",
-          disabled: !isReady || acting.isRunning,
-        }),
+      "form",
+      { onsubmit: acting.run },
+      h(
+        ".stack",
+        isReady ? render(data) : (failure(previewing.error) ?? loading()),
+        failure(acting.error),
+        acting.error instanceof Unreachable && h("p", "The change may have happened. Check first."),
+      ),
+      h(
+        "footer.actions",
+        button("Close", closeDialog, { autofocus: true }),
+        verb &&
+          h(
+            isDangerous ? "button.danger" : "button.primary",
+            { disabled: !isReady || acting.isRunning },
+            verb,
+          ),
+      ),
     ),
   );
 }

@@ -26,11 +26,13 @@ export function size(bytes) {
 export const fromHex = (hex) => (hex.match(/\w\w/g) ?? []).map((pair) => parseInt(pair, 16));
 export const toHex = (bytes) => bytes.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
-/** Bytes as JSON if they are JSON, else as text, else in hexadecimal. */
-export function decode(bytes) {
-  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(Uint8Array.from(bytes));
-  if (/[\0-\x08\x0e-\x1f\ufffd]/.test(text)) return { kind: "bytes", text: toHex(bytes) };
-  return jsonError(text) ? { kind: "text", text } : { kind: "JSON", text: indented(text) };
+/** Bytes as JSON if they are JSON, else as text, else in hexadecimal. A start is never JSON. */
+export function decode(bytes, isStart = false) {
+  const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+  const text = decoder.decode(Uint8Array.from(bytes), { stream: isStart });
+  if (/[\0-\x08\x0e-\x1f\ufffd]/.test(text)) return { kind: "bytes", text: toHex([...bytes]) };
+  if (isStart || jsonError(text)) return { kind: "text", text };
+  return { kind: "JSON", text: indented(text) };
 }
 
 /** The reverse of `decode`. Throws if the text is not of that kind. */

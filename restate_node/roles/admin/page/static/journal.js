@@ -1,11 +1,13 @@
 // Reads an invocation, and joins the commands of its journal with their results into steps.
 
 import { inScope, query, sql } from "./api.js";
-import { decode, size } from "./format.js";
+import { fromHex } from "./format.js";
+import { deploymentOf } from "./session.js";
 
 export const ENTRIES_MAX = 500;
 const EVENTS_MAX = 50;
 const PAYLOAD_BYTES_MAX = 256 * 1024;
+const START_BYTES_MAX = 128;
 export const CANCEL_SIGNAL = 1;
 
 const VERBS = {
@@ -43,19 +45,27 @@ export const objectOf = (invocation) => ({
   scope: invocation.scope,
 });
 
-/** Returns {invocation, steps, events, first}, or null. Reuses `known` if nothing has happened. */
+/** Returns {invocation, input, steps, events, first}, or null. Reuses `known` if nothing is new. */
 export async function readHistory(id, known, entriesMax = ENTRIES_MAX) {
   const invocation = await readInvocation(id);
   if (!invocation) return null;
   const first = Math.max(0, invocation.journal_size - entriesMax);
   const isSame = JSON.stringify(known?.invocation) === JSON.stringify(invocation);
   if (isSame && known.first === first) return known;
-  const entries = await query(sql`select index, name, invoked_id, invoked_target, appended_at,
-    entry_lite_json, raw_length from sys_journal where id = ${id} and index >= ${first}
-    order by index`);
+  const entries = await query(sql`select id, index, entry_type, name, invoked_id, invoked_target,
+    appended_at, entry_lite_json, raw_length, value_length,
+    case when entry_type in ('Command: Input', 'Command: Output') then encode(value_start, 'hex')
+      else left(encode(value_start, 'hex'), ${2 * START_BYTES_MAX}) end as hex
+    from sys_journal where id = ${id} and (index = 0 or index >= ${first})
+    and index < ${invocation.journal_size} order by index`);
   const events = await query(sql`select * from sys_journal_events where id = ${id}
     order by appended_at desc, event_type limit ${EVENTS_MAX}`);
-  return { invocation, first, steps: stepsOf(entries), events: events.reverse().map(eventOf) };
+  const [input, ...later] = stepsOf(entries);
+  const steps = input && !first ? [input, ...later] : later;
+  // Steps have the numbers of their commands, as in errors. Results and signals have none.
+  let number = invocation.journal_commands_size;
+  for (const step of steps.toReversed()) if (step.verb !== "signal") step.number = --number;
+  return { invocation, first, input, steps, events: events.reverse().map(eventOf) };
 }
 
 function stepsOf(entries) {
@@ -65,17 +75,37 @@ function stepsOf(entries) {
     const { Command, Notification } = JSON.parse(entry.entry_lite_json);
     const at = Date.parse(entry.appended_at);
     const completion = Notification?.id.CompletionId;
+    let step = byCompletion.get(completion);
     if (completion === undefined) {
-      const step = Notification ? signalOf(Notification) : commandOf(Command, entry);
-      steps.push(Object.assign(step, { index: entry.index, start: at, entries: [entry] }));
+      step = Notification ? signalOf(Notification) : commandOf(Command, entry);
+      steps.push(Object.assign(step, { index: entry.index, start: at, entries: [] }));
       byCompletion.set(step.completion, step);
-    } else if (byCompletion.has(completion)) {
-      const step = byCompletion.get(completion);
+    } else if (step) {
       Object.assign(step, { end: at, isOpen: false, hasFailed: Notification.result === "Failure" });
-      step.entries.push(entry);
     }
+    step?.entries.push({ ...entry, payload: payloadOf(entry, step) });
   }
   return steps;
+}
+
+const TITLES = { input: "Input", output: "Output", call: "Input", send: "Input", set: "Value" };
+
+/** Its start, as `payloads.js` takes it. Leaders of release 0.2.0 do not provide that. */
+function payloadOf({ id, index, hex, value_length: length }, { verb, entries, hasFailed }) {
+  const title = hasFailed ? "Failure" : (!entries.length && TITLES[verb]) || "Result";
+  return { key: `${id} ${index}`, title, length, bytes: hex === undefined ? null : fromHex(hex) };
+}
+
+/** The format of the input or output of an invocation, or of one that a step calls. */
+export function formatOf(invocation, step, { title }) {
+  const side = title === "Input" ? "input" : "output";
+  if (["call", "send"].includes(step.verb)) {
+    const names = step.subject.split("/");
+    return { service: names[0], handler: names.at(-1), side };
+  }
+  if (!["input", "output"].includes(step.verb)) return null;
+  const { target_service_name: service, target_handler_name: handler } = invocation;
+  return { service, handler, side, deployment: deploymentOf(invocation.pinned_deployment_id)?.id };
 }
 
 function commandOf(command = { Malformed: {} }, entry) {
@@ -109,28 +139,31 @@ function eventOf(row) {
   };
 }
 
-/** Returns [{title, text, raw}]: the payloads of a step, which the list of entries leaves out. */
-export async function readPayloads(id, step) {
+/** The payloads of a step, each with its `raw` entry. A large one keeps only its start. */
+export async function readPayloads(step) {
   const payloads = [];
-  for (const { index, raw_length } of step.entries) {
-    if (raw_length > PAYLOAD_BYTES_MAX) {
-      payloads.push({ title: `Entry ${index}`, text: `${size(raw_length)}: too large to show` });
-      continue;
-    }
-    const rows = await query(
-      sql`select entry_json from sys_journal where id = ${id} and index = ${index}`,
-    );
-    payloads.push(...rows.map(({ entry_json: raw }) => ({ raw, ...payloadIn(JSON.parse(raw)) })));
+  for (const { id, index, raw_length, payload } of step.entries) {
+    const [row] =
+      raw_length > PAYLOAD_BYTES_MAX
+        ? []
+        : await query(
+            sql`select entry_json from sys_journal where id = ${id} and index = ${index}`,
+          );
+    const bytes = row && bytesIn(JSON.parse(row.entry_json));
+    payloads.push({
+      ...payload,
+      raw: row?.entry_json,
+      ...(bytes && { bytes, length: bytes.length }),
+    });
   }
   return payloads;
 }
 
-const PAYLOAD_TITLES = { payload: "Input", parameter: "Input", value: "Value", Success: "Result" };
-
-function payloadIn(content) {
+function bytesIn(content) {
   if (content?.constructor !== Object) return undefined;
-  if (content.Failure) return { title: "Failure", text: content.Failure.message };
-  const name = Object.keys(PAYLOAD_TITLES).find((name) => Array.isArray(content[name]));
-  if (name) return { title: PAYLOAD_TITLES[name], text: decode(content[name]).text || "(empty)" };
-  return Object.values(content).map(payloadIn).find(Boolean);
+  if (content.Failure) return new TextEncoder().encode(content.Failure.message);
+  const name = ["payload", "parameter", "value", "Success"].find((one) =>
+    Array.isArray(content[one]),
+  );
+  return name ? content[name] : Object.values(content).map(bytesIn).find(Boolean);
 }

@@ -17,10 +17,14 @@ import { health } from "./problems.js";
 import { loadSession, serviceNamed, session } from "./session.js";
 import { keep, recall } from "./storage.js";
 import { clusterView } from "./views/cluster.js";
+import { flowView } from "./views/flow.js";
 import { invocationView } from "./views/invocation.js";
 import { invocationsView } from "./views/invocations.js";
 import { overview } from "./views/overview.js";
 import { registerView } from "./views/register.js";
+import { scheduleView } from "./views/schedule.js";
+import { scheduleForm } from "./views/schedule_form.js";
+import { schedulesView } from "./views/schedules.js";
 import { serviceView } from "./views/service.js";
 import { servicesView } from "./views/services.js";
 import { sqlView } from "./views/sql.js";
@@ -32,9 +36,12 @@ const SECTIONS = [
   { path: "invocations", label: "Invocations", list: invocationsView, one: invocationView },
   { path: "services", label: "Services", list: servicesView, one: serviceView },
   { path: "state", label: "State", list: stateView },
+  { path: "schedules", label: "Schedules", list: schedulesView, one: scheduleView },
+  { path: "flow", label: "Flow control", list: flowView },
   { path: "cluster", label: "Cluster", list: clusterView },
   { path: "sql", label: "SQL", list: sqlView },
   { path: "register", list: registerView },
+  { path: "schedule-form", list: scheduleForm },
 ];
 const MISSES_MAX = 2;
 

@@ -11,7 +11,9 @@ export const session = { cluster: null, version: null, services: [], deployments
 /** The time of the node, which wrote all times that the page shows. */
 export const now = () => Date.now() + clockOffsetMs;
 
-export const mayWrite = () => !session.cluster.read_only;
+/** Each control that changes something asks here. `what` is invoke, operate or admin. */
+export const may = (what) => session.cluster.may.includes(what);
+
 export const serviceNamed = (name) => session.services.find((service) => service.name === name);
 export const deploymentOf = (id) => session.deployments.find((known) => known.id === id);
 

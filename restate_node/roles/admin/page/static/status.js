@@ -18,10 +18,28 @@ const STATUSES = {
   paused: ["bad", "Paused"],
   success: ["good", "Succeeded"],
   failure: ["bad", "Failed"],
+  killed: ["quiet", "Killed"],
+  cancelled: ["quiet", "Cancelled"],
 };
 
-const statusOf = ({ completion_result, status }) =>
-  STATUSES[completion_result ?? status] ?? ["quiet", status];
+/** How killed and cancelled invocations end, as in `activity.py`. They are no failures. */
+export const STOPPED = ["killed", "canceled", "cancelled", "Canceled", "Cancelled"].map(
+  (message) => `[409] ${message}`,
+);
+
+export function stateOf({ completion_failure, completion_result, status }) {
+  if (!STOPPED.includes(completion_failure)) return completion_result ?? status;
+  return completion_failure === STOPPED[0] ? "killed" : "cancelled";
+}
+
+/** The failure of an invocation, or of its last attempt. */
+export const failureOf = ({ completion_failure, last_failure }) =>
+  STOPPED.includes(completion_failure) ? undefined : (completion_failure ?? last_failure);
+
+export const failureLine = (invocation) =>
+  failureOf(invocation) && h("code.line", firstLine(failureOf(invocation)));
+
+const statusOf = (invocation) => STATUSES[stateOf(invocation)] ?? ["quiet", invocation.status];
 export const statusBadge = (invocation) => badge(...statusOf(invocation));
 export const invocationLink = ({ id, target }) => link(toInvocation(id), target);
 
@@ -91,7 +109,7 @@ function clause(history, blocker) {
   const { invocation } = history;
   const { last_failure, last_failure_related_command_name: step } = invocation;
   const error = [step && [" in the step ", h("strong", step)], ": ", quote(last_failure)];
-  switch (invocation.completion_result ?? invocation.status) {
+  switch (stateOf(invocation)) {
     case "scheduled":
       return ["starts ", moment(invocation.scheduled_start_at)];
     case "pending":
@@ -113,6 +131,10 @@ function clause(history, blocker) {
       return `succeeded after ${duration(Date.parse(invocation.completed_at) - Date.parse(invocation.created_at))}`;
     case "failure":
       return ["failed, and is not retried: ", quote(invocation.completion_failure)];
+    case "killed":
+      return "was killed, and has undone nothing";
+    case "cancelled":
+      return "was cancelled";
     default:
       return (
         waitClause(history) ?? ["is running", last_failure && [" again after a failure", error]]
@@ -121,7 +143,7 @@ function clause(history, blocker) {
 }
 
 const times = (number) => (number === 1 ? "once" : count(number, "time"));
-const quote = (failure) => h("code", firstLine(failure));
+const quote = (failure) => h("code", firstLine(failure).replace(/\.$/, ""));
 
 const keyClause = (holder) => [
   "waits for the key ",
@@ -132,7 +154,8 @@ const keyClause = (holder) => [
 
 /** The node puts the name of a limit between backticks. */
 function limitClause({ waits_for }) {
-  const part = (text, at) => (at % 2 ? link(to("services"), text) : text);
+  const isLimit = /^(rate )?limit /.test(waits_for);
+  const part = (name, at) => (at % 2 && isLimit ? link(to("flow", { name }), name) : name);
   return waits_for && ["waits for ", waits_for.split("`").map(part)];
 }
 

@@ -78,6 +78,18 @@ export const field = (label, control) => h("label.field", h("span", label), cont
 export const input = (label, form, name, attributes) =>
   field(label, h("input", { ...bound(form, name), ...attributes }));
 
+/** The user edits a local time, and the form keeps it in UTC. */
+export function timeInput(label, form, name) {
+  const date = new Date(form[name] || NaN);
+  const parts = [date.getMonth() + 1, date.getDate(), date.getHours(), date.getMinutes()];
+  const [month, day, hour, minute] = parts.map((part) => String(part).padStart(2, "0"));
+  const year = String(date.getFullYear()).padStart(4, "0");
+  const local = date.toJSON() ? `${year}-${month}-${day}T${hour}:${minute}` : "";
+  const oninput = ({ target }) => (form[name] = new Date(target.value).toJSON() ?? "");
+  const attributes = { type: "datetime-local", max: "8999-12-31T23:59", value: local, oninput };
+  return field(label, h("input", attributes));
+}
+
 /** An option is [value, text]. */
 export const select = (label, form, name, options, attributes) =>
   field(

@@ -7,10 +7,11 @@ import { filled, search, toInvocation } from "../address.js";
 import { request } from "../api.js";
 import { h } from "../dom.js";
 import { compact, jsonError, shellWord } from "../format.js";
-import { readHistory, readPayloads } from "../journal.js";
+import { formatOf, readHistory, readPayloads } from "../journal.js";
 import { example, violations } from "../json_schema.js";
+import { hasPreview, payloadBlock, previewPath, translate } from "../payloads.js";
 import { refresh } from "../poller.js";
-import { mayWrite, session } from "../session.js";
+import { may, session } from "../session.js";
 import { explanation, readChain } from "../status.js";
 import {
   bound,
@@ -34,7 +35,9 @@ const pretty = (value) => JSON.stringify(value, null, 2);
 export function callForm(service, handler) {
   const schema = handler.input_json_schema;
   const type = contentTypeOf(handler);
-  const isJson = type?.includes("json");
+  const format = { service: service.name, handler: handler.name, side: "input" };
+  const isEncoded = hasPreview(format);
+  const isJson = isEncoded || type?.includes("json");
   const template = schema ? pretty(example(schema)) : "";
   const form = { body: template, key: service.ty === "Service" ? undefined : "" };
   let sent = null;
@@ -63,7 +66,8 @@ export function callForm(service, handler) {
   const sending = task(async () => {
     const { target, headers, body } = call();
     sent = null;
-    sent = await request("POST", `ui/api/send${search(target)}`, body, { headers });
+    const content = body && isEncoded ? await translate("encode", format, body) : body;
+    sent = await request("POST", `ui/api/send${search(target)}`, content, { headers });
     refresh();
   });
 
@@ -73,8 +77,9 @@ export function callForm(service, handler) {
     const history = await readHistory(watched.invocationId, watched.chain?.[0]);
     watched.chain = history ? await readChain(history, watched.chain) : [];
     const output = history?.steps.find(({ verb }) => verb === "output");
-    if (output && history.invocation.completed_at)
-      [watched.output] = await readPayloads(watched.invocationId, output);
+    if (!output || !history.invocation.completed_at) return;
+    const [payload] = await readPayloads(output);
+    watched.output = [payload, formatOf(history.invocation, output, payload)];
   }
 
   function render() {
@@ -94,7 +99,9 @@ export function callForm(service, handler) {
           }),
         type &&
           field(
-            `Input (${handler.input_description})`,
+            isEncoded
+              ? `Input (as JSON, which the service encodes as ${type})`
+              : `Input (${handler.input_description})`,
             h("textarea", {
               ...bound(form, "body"),
               rows: Math.min(14, form.body.split("\n").length + 1),
@@ -118,12 +125,16 @@ export function callForm(service, handler) {
         !handler.public && notice("quiet", "This handler is private: only services can call it."),
         h(
           "fieldset",
-          { disabled: isBlocked || !handler.public || !mayWrite() },
+          { disabled: isBlocked || !handler.public || !may("invoke") },
           submit("Call", sending),
         ),
         failure(sending.error),
         sent && outcome(sent),
-        h("div", h("small", "The same call in a terminal"), snippet(curl(call()))),
+        h(
+          "div",
+          h("small", "The same call in a terminal"),
+          snippet(curl(call(), isEncoded && format)),
+        ),
         schemas(handler),
       ),
     );
@@ -145,7 +156,7 @@ const outcome = ({ invocationId, status, chain, output }) =>
     chain?.length
       ? explanation(chain)
       : muted(chain ? "It has ended. Use an idempotency key to retain the invocation." : "Sent…"),
-    output?.title !== "Failure" && output && pre(output.text),
+    output?.[0].bytes && output[0].title !== "Failure" && payloadBlock(...output),
     h("p", link(toInvocation(invocationId), "Open the invocation")),
   );
 
@@ -155,16 +166,19 @@ function schemas({ input_json_schema, output_json_schema }) {
   return parts.some(Boolean) && h("details", h("summary", "JSON schemas"), h(".columns", parts));
 }
 
-function curl({ target: { service, key, handler, scope, delay }, headers, body }) {
+function curl({ target: { service, key, handler, scope, delay }, headers, body }, format) {
   const ingress = (session.version.ingress_endpoint ?? "http://localhost:8080").replace(/\/$/, "");
   const names = key === undefined ? [service, handler] : [service, key || "KEY", handler];
   const segments = scope
     ? ["restate", "scope", scope, delay ? "send" : "call", ...names]
     : [...names, ...(delay ? ["send"] : [])];
   const url = `${ingress}/${segments.map(encodeURIComponent).join("/")}${search({ delay })}`;
+  const data = body ? `--data-raw ${shellWord(body)}` : "-X POST";
+  const encoder = body && format && new URL(`../${previewPath("encode", format)}`, location).href;
   return [
+    ...(encoder ? [`curl -fsS ${shellWord(encoder)} ${data} |`] : []),
     `curl ${shellWord(url)}`,
     ...Object.entries(headers).map(([name, value]) => `-H ${shellWord(`${name}: ${value}`)}`),
-    body ? `--data-raw ${shellWord(body)}` : "-X POST",
+    encoder ? "--data-binary @-" : data,
   ].join(" \\\n  ");
 }

@@ -2,7 +2,7 @@
 
 import { go, to, toService } from "../address.js";
 import { h } from "../dom.js";
-import { session } from "../session.js";
+import { may, session } from "../session.js";
 import { card, input, mark, snippet } from "../widgets.js";
 
 const SERVICE = `pip install restate-sdk hypercorn
@@ -53,7 +53,7 @@ export function firstSteps() {
           "form.fields",
           { onsubmit: register },
           input("Address of the service", form, "address", { required: true }),
-          h("button.primary", "Check"),
+          h("button.primary", { disabled: !may("admin") }, "Check"),
         ),
       ),
       step(

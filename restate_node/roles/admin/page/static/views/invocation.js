@@ -4,10 +4,11 @@ import { actionButtons } from "../actions.js";
 import { to, toInvocation, toService } from "../address.js";
 import { h } from "../dom.js";
 import { shortId } from "../format.js";
-import { objectOf } from "../journal.js";
+import { formatOf, objectOf } from "../journal.js";
+import { payloadBlock } from "../payloads.js";
 import { deploymentOf } from "../session.js";
-import { explanation, readChain, statusBadge } from "../status.js";
-import { card, empty, facts, heading, link, loading, localTime, pre } from "../widgets.js";
+import { explanation, failureOf, readChain, statusBadge } from "../status.js";
+import { card, empty, facts, heading, link, loading, localTime, muted, pre } from "../widgets.js";
 import { Timeline } from "./timeline.js";
 
 export function invocationView(id) {
@@ -24,7 +25,7 @@ export function invocationView(id) {
     if (!chain.length || !timeline.history)
       return [heading("Invocation", h("code", id)), h(".card", unknown())];
     const { invocation } = chain[0];
-    const error = invocation.completion_failure ?? invocation.last_failure;
+    const error = !invocation.completed_at && failureOf(invocation);
     return [
       heading(
         [invocation.target, " ", statusBadge(invocation)],
@@ -32,14 +33,41 @@ export function invocationView(id) {
         actionButtons(invocation),
       ),
       explanation(chain),
-      card("Timeline", "Open a row for its data", timeline.render()),
-      error?.includes("\n") &&
+      inputAndOutput(chain[0]),
+      card("Timeline", "Open a row for all its data", timeline.render(chain)),
+      error &&
+        error.includes("\n") &&
         card("Last failure", invocation.last_failure_error_code, h(".body", pre(error))),
       card("Details", null, h(".body", details(invocation))),
     ];
   }
 
   return { title: shortId(id), load, render };
+}
+
+function inputAndOutput({ invocation, input, steps }) {
+  const { completed_at, completion_failure } = invocation;
+  function block(step) {
+    const payload = step?.entries[0].payload;
+    if (!payload) return null;
+    return payload.bytes
+      ? payloadBlock(payload, formatOf(invocation, step, payload))
+      : muted("Open its row in the timeline.");
+  }
+  const output = steps.find(({ verb }) => verb === "output");
+  const absent = (text) => muted(completed_at ? "Not retained" : text);
+  return h(
+    ".columns.payloads",
+    card("Input", null, h(".body", block(input) ?? absent("Shown when the handler begins"))),
+    card(
+      failureOf(invocation) && completed_at ? "Failure" : "Output",
+      null,
+      h(
+        ".body",
+        completion_failure ? pre(completion_failure) : (block(output) ?? absent("None yet")),
+      ),
+    ),
+  );
 }
 
 const unknown = () =>
@@ -50,7 +78,7 @@ const unknown = () =>
   );
 
 function details(invocation) {
-  const { invoked_by_id: caller, restarted_from: former, completed_at } = invocation;
+  const { invoked_by_id: caller, restarted_from: former, completed_at, limit_key } = invocation;
   const { service, key, scope } = objectOf(invocation);
   const deployment = invocation.pinned_deployment_id ?? invocation.last_attempt_deployment_id;
   return facts({
@@ -58,7 +86,7 @@ function details(invocation) {
     "State of the key":
       key !== undefined && link(to("state", { service, key, scope }), key || "(empty)"),
     Scope: scope && link(to("invocations", { scope }), scope),
-    "Limit key": invocation.limit_key,
+    "Limit key": limit_key && link(to("flow", { name: `${scope}/${limit_key}` }), limit_key),
     "Called by": caller
       ? link(toInvocation(caller), invocation.invoked_by_target)
       : !former && invocation.invoked_by,

@@ -4,10 +4,10 @@ import { bulkButtons, UNFINISHED } from "../actions.js";
 import { filled, remember, to } from "../address.js";
 import { all, query, sql } from "../api.js";
 import { h } from "../dom.js";
-import { count, duration, firstLine, shortId } from "../format.js";
+import { count, duration, number, shortId, sum } from "../format.js";
 import { refresh } from "../poller.js";
-import { mayWrite, now, session } from "../session.js";
-import { invocationLink, statusBadge } from "../status.js";
+import { may, now, session } from "../session.js";
+import { failureLine, invocationLink, statusBadge, STOPPED } from "../status.js";
 import {
   button,
   card,
@@ -20,6 +20,7 @@ import {
   select,
   table,
   tag,
+  timeInput,
 } from "../widgets.js";
 import { withAdvice } from "./sql.js";
 
@@ -27,7 +28,8 @@ const PAGE_ROWS = 50;
 const ROWS_MAX = 1000;
 const HELD_MAX = 100;
 const COLUMNS = sql`id, target, status, scope, limit_key, created_at, completed_at,
-  completion_result, left(coalesce(completion_failure, last_failure), 300) as failure`;
+  completion_result, left(completion_failure, 300) as completion_failure,
+  left(last_failure, 300) as last_failure`;
 
 /** The values of the filter `status`. Any other value is taken as a status of the SQL table. */
 export const GROUPS = {
@@ -36,16 +38,45 @@ export const GROUPS = {
   waiting: ["pending", "suspended", "scheduled"],
   retrying: ["backing-off"],
   paused: ["paused"],
-  completed: ["completed"],
-  succeeded: ["completed"],
   failed: ["completed"],
+  stopped: ["completed"],
+  succeeded: ["completed"],
+  completed: ["completed"],
 };
+const TONES = { retrying: "warn", paused: "bad" };
+const RANGES = [
+  ["", "At any time"],
+  ["5m", "Last 5 minutes"],
+  ["1h", "Last hour"],
+  ["1d", "Last 24 hours"],
+  ["7d", "Last 7 days"],
+  ["between", "Between…"],
+];
+const UNITS_MS = { m: 60_000, h: 3_600_000, d: 86_400_000 };
 
-const conditionOf = ({ status, service, handler, key, scope, deployment, text }) =>
+/** SQL compares times in nanoseconds, which cover only some centuries. */
+const inRange = (time) => ["1970-01-01T00:00:00Z", time, "2200-01-01T00:00:00Z"].sort()[1];
+
+function timeCondition({ created, from, until }) {
+  if (created === "between")
+    return all(
+      from && sql`created_at >= ${inRange(from)}`,
+      until && sql`created_at < ${inRange(until)}`,
+    );
+  const [, amount, unit] = created.match(/^(\d{1,4})([mhd])$/) ?? [];
+  if (!unit) throw new Error(`${created} is no time range: choose one under Created.`);
+  return sql`created_at >= ${new Date(now() - amount * UNITS_MS[unit]).toJSON()}`;
+}
+
+const conditionOf = ({ status, service, handler, key, scope, deployment, queue, text, ...times }) =>
   all(
     status && sql`status in ${GROUPS[status] ?? [status]}`,
     status === "succeeded" && sql`completion_result = 'success'`,
-    status === "failed" && sql`completion_result = 'failure'`,
+    ["failed", "stopped"].includes(status) && sql`completion_result = 'failure'`,
+    status === "failed" && sql`completion_failure not in ${STOPPED}`,
+    status === "stopped" && sql`completion_failure in ${STOPPED}`,
+    times.created && timeCondition(times),
+    queue && sql`vqueue_id = ${queue}`,
     service && sql`target_service_name = ${service}`,
     handler && sql`target_handler_name = ${handler}`,
     key && sql`target_service_key = ${key}`,
@@ -82,7 +113,13 @@ export function invocationsView(parameters) {
     const rows = holds
       ? shown.rows.map((row) => found.find(({ id }) => id === row.id) ?? row)
       : found;
-    shown = { asked, rows, holds };
+    shown = {
+      asked,
+      rows,
+      holds,
+      condition: conditionOf(asked.filter),
+      counts: await readCounts(asked.filter),
+    };
   }
 
   function apply() {
@@ -96,36 +133,57 @@ export function invocationsView(parameters) {
     refresh();
   }
 
-  function filters() {
-    const choice = (label, name, values) => {
-      const options = [...new Set(["", ...values, form[name] ?? ""])];
-      return select(
-        label,
-        form,
-        name,
-        options.map((value) => [value, value || "All"]),
-        { onchange: apply },
+  function statusChoice() {
+    function chip(status) {
+      const rows = shown?.counts.filter((row) => GROUPS[status]?.includes(row.status)) ?? [];
+      const amount = sum(rows.map((row) => row.amount));
+      const label = { "": "all", stopped: "killed or cancelled" }[status] ?? status;
+      const choose = () => {
+        form.status = status;
+        apply();
+      };
+      return button(
+        [label[0].toUpperCase() + label.slice(1), amount > 0 && h("b", number(amount))],
+        choose,
+        {
+          class: `chip ${(amount && TONES[status]) || ""}`,
+          "aria-pressed": String(status === (form.status ?? "")),
+        },
       );
-    };
+    }
+    const statuses = [...new Set(["", ...Object.keys(GROUPS), form.status ?? ""])];
+    return h(".actions.choice", { role: "group", "aria-label": "Status" }, statuses.map(chip));
+  }
+
+  /** Each keystroke applies. The poller sends one query at a time, for the latest filter. */
+  function filters() {
+    const services = ["", ...session.services.map(({ name }) => name), form.service ?? ""];
+    const isListed = RANGES.some(([range]) => range === (form.created ?? ""));
+    const ranges = isListed ? RANGES : [...RANGES, [form.created, `Last ${form.created}`]];
     return h(
       "form.fields",
-      { onsubmit: apply },
-      choice("Status", "status", Object.keys(GROUPS)),
-      choice(
+      { oninput: apply, onsubmit: apply },
+      select(
         "Service",
+        form,
         "service",
-        session.services.map(({ name }) => name),
+        [...new Set(services)].map((name) => [name, name || "All"]),
       ),
       "handler" in form && input("Handler", form, "handler"),
       "deployment" in form && input("Deployment", form, "deployment"),
+      "queue" in form && input("Queue", form, "queue"),
       input("Key", form, "key"),
       input("Scope", form, "scope"),
       input("Contains", form, "text", { placeholder: "Id, target or failure" }),
-      h("button", "Filter"),
+      select("Created", form, "created", ranges),
+      form.created === "between" && [
+        timeInput("From", form, "from"),
+        timeInput("Until", form, "until"),
+      ],
     );
   }
 
-  function list({ asked, rows, holds }) {
+  function list({ asked, rows, holds, condition }) {
     const isFiltered = Object.keys(asked.filter).length > 0;
     if (!rows.length) {
       return h(
@@ -146,12 +204,8 @@ export function invocationsView(parameters) {
       [isCut && "The newest ", count(rows.length, "invocation")],
       note,
       isFiltered &&
-        mayWrite() &&
-        h(
-          ".toolbar.actions.muted",
-          "All that match:",
-          bulkButtons(rows, conditionOf(asked.filter)),
-        ),
+        may("operate") &&
+        h(".toolbar.actions.muted", "All that match:", bulkButtons(rows, condition)),
       h(
         "div",
         { onpointermove: () => (isPointing = true), onpointerleave: () => (isPointing = false) },
@@ -169,10 +223,18 @@ export function invocationsView(parameters) {
 
   const render = () => [
     heading("Invocations", "Calls of handlers, the newest first"),
+    statusChoice(),
     filters(),
     shown ? list(shown) : loading(),
   ];
   return { title: "Invocations", load, render };
+}
+
+/** The index counts by service and handler. With another filter, a count would read every row. */
+async function readCounts({ status, service, handler, ...others }) {
+  if (Object.keys(others).length) return [];
+  return query(sql`select status, count(*) as amount from sys_invocation
+    where ${conditionOf({ status: "unfinished", service, handler })} group by status`);
 }
 
 const elapsed = (row) => (Date.parse(row.completed_at) || now()) - Date.parse(row.created_at);
@@ -187,7 +249,7 @@ const invocationTable = (rows) =>
           invocationLink(row),
           row.scope && tag(`scope ${row.scope}`),
           row.limit_key && tag(`limit key ${row.limit_key}`),
-          row.failure && h("code.line", firstLine(row.failure)),
+          failureLine(row),
         ],
         "half",
       ],

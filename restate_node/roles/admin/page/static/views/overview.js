@@ -86,11 +86,13 @@ function tiles() {
 
 function failures() {
   const { failures, traffic } = activity;
+  const { completed, failed, stopped } = traffic.all;
+  const apart =
+    stopped > 0 &&
+    link(to("invocations", { status: "stopped" }), `${number(stopped)} killed or cancelled`);
+  const succeeded = count(sum(completed) - sum(failed) - stopped, "invocation");
   if (!failures.length)
-    return notice(
-      "good",
-      `Nothing fails. ${count(sum(traffic.all.completed), "invocation")} succeeded in the ${period()}.`,
-    );
+    return notice("good", `Nothing fails. ${succeeded} succeeded in the ${period()}. `, apart);
   return card(
     "Needs attention",
     failures.length > FAILURES_MAX && `The worst ${FAILURES_MAX} of ${failures.length} kinds`,

@@ -4,7 +4,7 @@ import { go, to, toService } from "../address.js";
 import { request } from "../api.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
-import { deploymentOf, loadSession, mayWrite, serviceNamed } from "../session.js";
+import { deploymentOf, loadSession, may, serviceNamed } from "../session.js";
 import {
   badge,
   bound,
@@ -114,7 +114,7 @@ export function registerView({ address = "" }) {
 
   const render = () => [
     heading("Register a deployment", "A deployment is a running process with your services"),
-    mayWrite() ? fields() : notice("quiet", "The page is read-only on this node."),
+    may("admin") ? fields() : notice("quiet", "You may not register deployments here."),
     checked?.typed === JSON.stringify(form) && preview(checked),
   ];
   return { title: "Register", render, hasDraft: () => form.headers !== "" };

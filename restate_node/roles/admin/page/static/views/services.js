@@ -1,4 +1,4 @@
-// The registered services, their deployments, and the limits of flow control.
+// The registered services and their deployments.
 
 import { UNFINISHED } from "../actions.js";
 import { to, toService } from "../address.js";
@@ -6,7 +6,7 @@ import { query, request, sql } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
-import { mayWrite, session } from "../session.js";
+import { may, session } from "../session.js";
 import {
   badge,
   button,
@@ -30,11 +30,9 @@ const servedBy = ({ id }) => session.services.filter((service) => service.deploy
 
 export function servicesView() {
   const form = { text: "" };
-  let rules = [];
   let stuck = [];
 
   async function load() {
-    rules = await query(sql`select * from sys_rules order by pattern`);
     stuck = await query(sql`select status, count(*) as amount from sys_invocation
       where status in ('backing-off', 'paused') group by status order by status`);
   }
@@ -55,11 +53,10 @@ export function servicesView() {
       heading(
         "Services",
         `${count(services.length, "service")} in ${count(deployments.length, "deployment")}`,
-        mayWrite() && h("a.button.primary", { href: to("register") }, "Register a deployment"),
+        may("admin") && h("a.button.primary", { href: to("register") }, "Register a deployment"),
       ),
       stuck.map(stuckNotice),
-      services.length + deployments.length + rules.length > 20 &&
-        input("Name or address contains", form, "text"),
+      services.length + deployments.length > 20 && input("Name or address contains", form, "text"),
       deployments.length
         ? [
             listed("Services", services, SERVICE_COLUMNS, ({ name }) => name),
@@ -68,7 +65,6 @@ export function servicesView() {
             ),
           ]
         : firstSteps(),
-      rules.length > 0 && listed("Limits", rules, RULE_COLUMNS, ({ pattern }) => pattern),
     ];
   }
 
@@ -121,20 +117,9 @@ const DEPLOYMENT_COLUMNS = [
       h(
         ".actions",
         h("a.button.small", { href: to("invocations", { deployment: one.id }) }, "Invocations"),
-        mayWrite() && button("Remove…", () => confirmRemoval(one), { class: "small" }),
+        may("admin") && button("Remove…", () => confirmRemoval(one), { class: "small" }),
       ),
     "wide",
-  ],
-];
-
-const RULE_COLUMNS = [
-  ["Pattern", ({ pattern, description }) => [h("code", pattern), h("small", description)]],
-  ["Status", ({ disabled }) => (disabled ? badge("quiet", "Disabled") : badge("good", "Active"))],
-  ["At a time", ({ concurrency }) => concurrency ?? "unlimited", "number"],
-  [
-    "Starts",
-    ({ rate_count, rate_per }) => (rate_count ? `${rate_count} per ${rate_per}` : "unlimited"),
-    "number",
   ],
 ];
 

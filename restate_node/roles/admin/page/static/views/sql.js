@@ -1,7 +1,7 @@
 // The SQL console, with the tables, examples, a history in the browser, and downloads.
 
 import { remember, to } from "../address.js";
-import { query } from "../api.js";
+import { exactly, query } from "../api.js";
 import { h } from "../dom.js";
 import { count, duration } from "../format.js";
 import { keep, recall } from "../storage.js";
@@ -59,12 +59,6 @@ function adviceFor(text) {
   return `${filters.join("")}Select fewer columns, or add limit 1000.`;
 }
 
-/** Keeps all digits of large integers, such as partition keys, in browsers that can. */
-const reviver = (_, value, context) =>
-  typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER && context
-    ? JSON.rawJSON(context.source)
-    : value;
-
 export function sqlView(parameters) {
   const form = { text: parameters.query ?? Object.values(EXAMPLES)[0] };
   let past = recall("queries") ?? [];
@@ -85,7 +79,7 @@ export function sqlView(parameters) {
     remember(to("sql", { query: text }));
     addEventListener("hashchange", stop, { once: true });
     try {
-      const rows = await query(text, { reviver, signal: stopper.signal });
+      const rows = await query(text, { reviver: exactly, signal: stopper.signal });
       result = {
         rows,
         names: [...new Set(rows.flatMap(Object.keys))],

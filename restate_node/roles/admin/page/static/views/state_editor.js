@@ -10,7 +10,7 @@ import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { count, decode, encode, fromHex, size, sum } from "../format.js";
 import { readHolder } from "../journal.js";
-import { mayWrite } from "../session.js";
+import { may } from "../session.js";
 import { invocationLink, statusBadge } from "../status.js";
 import {
   bound,
@@ -145,7 +145,7 @@ export function stateEditor(object) {
       [`${object.service}/${object.key}`, object.scope && tag(`scope ${object.scope}`)],
       [
         h("a.button.small", { href: to("invocations", object) }, "Invocations"),
-        mayWrite() &&
+        may("operate") &&
           state.values &&
           button("Edit", beginDraft, { class: "small", disabled: !!draft }),
       ],

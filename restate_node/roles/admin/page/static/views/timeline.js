@@ -1,17 +1,23 @@
 // A journal on a time axis. A row opens to its data, and a call to the timeline of its callee.
 
 import { restartButton } from "../actions.js";
+import { query, sql } from "../api.js";
 import { h } from "../dom.js";
 import { duration, firstLine } from "../format.js";
-import { ENTRIES_MAX, readHistory, readPayloads } from "../journal.js";
+import { ENTRIES_MAX, formatOf, readHistory, readPayloads } from "../journal.js";
+import { payloadBlock, startOf } from "../payloads.js";
 import { refresh } from "../poller.js";
 import { now } from "../session.js";
-import { invocationLink, statusBadge } from "../status.js";
+import { failureOf, invocationLink, statusBadge } from "../status.js";
 import { button, muted, pre } from "../widgets.js";
+
+const CALLEES_MAX = 100;
 
 export class Timeline {
   /** From `readHistory`; undefined before the first load. */
   history;
+  /** The invocations behind the open calls, by their ids. */
+  callees = new Map();
   #id;
   #entriesMax = ENTRIES_MAX;
   /** What is loaded for the rows that are open, by their keys. */
@@ -23,33 +29,39 @@ export class Timeline {
 
   async load() {
     this.history = await readHistory(this.#id, this.history, this.#entriesMax);
+    this.callees = await readCallees(this.history?.steps ?? []);
     for (const step of this.history?.steps ?? []) {
       const opened = this.#opened.get(step.index);
       if (!opened) continue;
       if (opened.payloads?.length !== step.entries.length)
-        opened.payloads = await readPayloads(this.#id, step);
+        opened.payloads = await readPayloads(step);
       await opened.callee?.load();
     }
   }
 
-  render() {
+  /** `chain`: what this invocation waits for, from `readChain`. */
+  render(chain) {
     const { invocation } = this.history;
     const start = Date.parse(invocation.created_at);
     const length = Math.max(1, endOf(invocation) - start);
     const ticks = [0, 0.5, 1].map((part) => h("span", duration(Math.round(part * length))));
     const percent = (time) => Math.min(100, Math.max(0, (100 * (time - start)) / length));
-    return h(".timeline", h(".axis", h("div", ticks)), this.#rows(percent, 0));
+    return h(".timeline", h(".axis", h("div", ticks)), this.#rows(percent, 0, chain));
   }
 
-  #rows(percent, depth) {
+  #rows(percent, depth, chain) {
     const { first, steps, invocation } = this.history;
     const showEarlier = () => {
       this.#entriesMax += ENTRIES_MAX;
       refresh();
     };
+    // A call is as healthy as the last invocation that it waits for.
+    const isInChain = (id) => chain.some((history) => history.invocation.id === id);
+    const causeOf = (id) => (isInChain(id) ? chain.at(-1).invocation : this.callees.get(id));
+    const draw = (row) => h("div", { key: row.key }, this.#row(row, percent, depth, chain));
     return [
       first > 0 && h(".detail", button(`Show earlier entries (${first})`, showEarlier)),
-      rowsOf(this.history).map((row) => h("div", { key: row.key }, this.#row(row, percent, depth))),
+      rowsOf(this.history, causeOf).map(draw),
       !steps.length &&
         h(
           "p.detail.muted",
@@ -58,8 +70,8 @@ export class Timeline {
     ];
   }
 
-  #row(row, percent, depth) {
-    const { key, verb, subject, tone, start, end, note, step, text } = row;
+  #row(row, percent, depth, chain) {
+    const { key, verb, subject, tone, start, end, note, step, text, value } = row;
     const opened = this.#opened.get(key);
     const indent = { paddingLeft: `${1 + 1.25 * depth}rem` };
     const bar = { left: `${percent(start)}%`, width: `${percent(end ?? start) - percent(start)}%` };
@@ -78,43 +90,59 @@ export class Timeline {
           h(
             "span.label",
             { style: indent },
-            h("span.index", step?.index),
+            h("span.index", step?.number),
             h("span.verb", verb),
             h("span.subject", subject),
           ),
-          h("span.track", h("span.bar", { style: bar, class: step?.isOpen && "open" })),
+          value && h("code.value", value),
+          h("span.track", h("span.bar", { style: bar, class: row.isOpen && "open" })),
           h("span.took", [note, end && duration(end - start)].filter(Boolean).join(" · ")),
         ),
       ),
       opened && h(".detail.stack", { style: indent }, step ? this.#data(step, opened) : pre(text)),
-      opened?.callee?.history && h(".callee", opened.callee.#rows(percent, depth + 1)),
+      opened?.callee?.history && h(".callee", opened.callee.#rows(percent, depth + 1, chain)),
     ];
   }
 
   #data(step, { payloads, callee }) {
     if (!payloads) return muted("Loading…");
     const called = callee?.history?.invocation;
-    return [
+    const block = (payload) =>
       h(
-        ".columns",
-        payloads.map(({ title, text }) => title && h("div", h("small", title), pre(text))),
-      ),
+        "div",
+        h("small", payload.title),
+        payloadBlock(payload, formatOf(this.history.invocation, step, payload)),
+      );
+    return [
+      h(".columns", payloads.filter(({ bytes }) => bytes).map(block)),
       h(
         ".actions",
         called && [invocationLink(called), statusBadge(called)],
         callee?.history === null && muted("The called invocation is not retained."),
         restartButton(this.history.invocation, step),
-        h("details", h("summary", "Raw entries"), pre(payloads.map(({ raw }) => raw).join("\n\n"))),
+        h(
+          "details",
+          h("summary", "Raw entries"),
+          pre(payloads.map(({ raw }) => raw ?? "Too large to show").join("\n\n")),
+        ),
       ),
     ];
   }
 }
 
+async function readCallees(steps) {
+  const ids = steps.filter((step) => step.isOpen && step.callee).map((step) => step.callee);
+  if (!ids.length) return new Map();
+  const rows = await query(sql`select id, status, left(last_failure, 300) as last_failure
+    from sys_invocation where id in ${ids.slice(0, CALLEES_MAX)}`);
+  return new Map(rows.map((row) => [row.id, row]));
+}
+
 const endOf = (invocation) => Date.parse(invocation.completed_at) || now();
 
-function rowsOf({ invocation, steps, events, first }) {
+function rowsOf({ invocation, steps, events, first }, causeOf) {
   const rows = [
-    ...steps.map((step) => stepRow(step, invocation)),
+    ...steps.map((step) => stepRow(step, invocation, causeOf)),
     ...events
       .filter(({ after }) => after >= first - 1)
       .map((event) => eventRow(event, event === events.at(-1) && invocation)),
@@ -139,17 +167,35 @@ function waitRows(invocation) {
   ].filter(Boolean);
 }
 
-function stepRow(step, invocation) {
-  const usual = step.verb === "sleep" ? "quiet" : "busy";
+function stepRow(step, invocation, causeOf) {
+  const starts = step.entries
+    .filter(({ payload }) => payload.length)
+    .map(({ payload }) => startOf(payload));
   return {
     ...step,
     step,
     key: step.index,
     order: step.index,
-    tone: step.hasFailed ? "bad" : usual,
     end: step.isOpen ? endOf(invocation) : step.end,
-    note: step.hasFailed ? "failed" : step.isOpen && "open",
+    value: starts.join(" → "),
+    ...lookOf(step, invocation, causeOf),
   };
+}
+
+/** The tone and the note of a step. */
+function lookOf(step, invocation, causeOf) {
+  const isStopped = step.verb === "output" && !failureOf(invocation) && invocation.completed_at;
+  if (step.hasFailed) return isStopped ? { tone: "quiet" } : { tone: "bad", note: "failed" };
+  const tone = step.verb === "sleep" ? "quiet" : "busy";
+  if (!step.isOpen) return { tone };
+  if (invocation.completed_at) return { tone: "quiet", note: "unfinished", isOpen: false };
+  const failing = invocation.last_failure_related_command_index ?? step.number;
+  const cause = step.callee
+    ? causeOf(step.callee)
+    : step.verb === "run" && failing === step.number && invocation;
+  const error = step.callee && cause?.last_failure && { value: firstLine(cause.last_failure) };
+  if (cause?.status === "paused") return { tone: "bad", note: "paused", ...error };
+  return cause?.last_failure ? { tone: "warn", note: "failing", ...error } : { tone, note: "open" };
 }
 
 /** The node records one event for equal failures in a row. `latest` goes with the last event. */

@@ -1,0 +1,87 @@
+// Creates, changes and deletes a rule. Each request names the version that the user saw.
+
+import { request } from "../api.js";
+import { openDialog } from "../dialog.js";
+import { h } from "../dom.js";
+import { number } from "../format.js";
+import { checkbox, input, select, toast } from "../widgets.js";
+
+const PERIODS = ["second", "minute", "hour", "day"].map((period) => [period, period]);
+
+export const rateOf = ({ rate_count, rate_per, rate_burst }) =>
+  rate_count && [
+    `${number(rate_count)} per ${rate_per}`,
+    rate_burst > 1 && h("small", `bursts of ${number(rate_burst)}`),
+  ];
+
+/** Without a rule, it creates one. */
+export function editRule(rule) {
+  const form = { rate_per: "second" };
+  for (const [name, value] of Object.entries(rule ?? {}))
+    form[name] = typeof value === "number" ? String(value) : value;
+  const amount = (label, name, placeholder, autofocus) =>
+    input(label, form, name, { type: "number", min: 1, max: 2 ** 32 - 1, placeholder, autofocus });
+  openDialog({
+    title: rule ? `Edit the rule ${rule.pattern}` : "New rule",
+    verb: "Save",
+    render: () => [
+      !rule && [
+        input("Pattern", form, "pattern", {
+          required: true,
+          autofocus: true,
+          placeholder: "stripe, stripe/* or */*/export",
+        }),
+        h(
+          "p.muted",
+          "A scope, and up to two levels of a limit key. * limits each name separately.",
+        ),
+      ],
+      h(
+        ".fields",
+        amount("At a time", "concurrency", "Unlimited", !!rule),
+        amount("Starts", "rate_count", "Unlimited"),
+        select("Per", form, "rate_per", PERIODS, { disabled: !form.rate_count }),
+        form.rate_count && amount("Burst", "rate_burst", "1"),
+      ),
+      input("Description", form, "description"),
+      checkbox("Disabled", form, "disabled"),
+      h("p.muted", effectOf(form)),
+    ],
+    async act() {
+      await request("PUT", "limits/rules", [bodyOf(form, rule)]);
+      toast("Saved.");
+    },
+  });
+}
+
+function effectOf({ disabled, concurrency, rate_count }) {
+  if (disabled) return "A disabled rule counts as absent.";
+  if (!concurrency && !rate_count) return "Without limits, a rule exempts a name from a wildcard.";
+  return "A lower limit interrupts no call. To stop calls, pause their queue.";
+}
+
+const bodyOf = ({ pattern, description, disabled, concurrency, ...form }, rule) => ({
+  pattern,
+  description: description || null,
+  disabled: !!disabled,
+  limits: {
+    concurrency: concurrency ? Number(concurrency) : null,
+    rate: form.rate_count
+      ? { count: Number(form.rate_count), per: form.rate_per, burst: Number(form.rate_burst || 1) }
+      : null,
+  },
+  precondition: rule ? { type: "matches", version: rule.version } : { type: "does_not_exist" },
+});
+
+export const confirmDeletion = ({ pattern, version }) =>
+  openDialog({
+    title: `Delete the rule ${pattern}`,
+    verb: "Delete",
+    isDangerous: true,
+    render: () =>
+      h("p", "The next most specific rule applies instead. Without one, all waiting calls start."),
+    async act() {
+      await request("POST", "limits/rules/bulk-delete", [{ pattern, expected_version: version }]);
+      toast("Deleted.");
+    },
+  });

@@ -1,0 +1,168 @@
+// Creates or changes a schedule, and shows its next runs while the user types.
+
+import { filled, go, to, toSchedule } from "../address.js";
+import { exactly, request } from "../api.js";
+import { h } from "../dom.js";
+import { jsonError } from "../format.js";
+import { example } from "../json_schema.js";
+import { refresh } from "../poller.js";
+import { may, serviceNamed, session } from "../session.js";
+import {
+  bound,
+  failure,
+  field,
+  heading,
+  input,
+  loading,
+  notice,
+  select,
+  submit,
+  task,
+  timeInput,
+  toast,
+} from "../widgets.js";
+import { nextRunsCard, readNextRuns, targetOf, TIMING } from "./schedule.js";
+import { CATCH_UPS, OVERLAPS, pathOf, readSchedule, unknownSchedule } from "./schedules.js";
+
+const FIELDS = [...TIMING, "overlap", "catch_up", "scope", "limit_key"];
+const KINDS = Object.entries({ cron: "Cron expression", every: "Interval" });
+
+/** With a name, it changes that schedule. */
+export function scheduleForm({ name }) {
+  let form, before, upcoming;
+
+  async function load() {
+    if (form === undefined) {
+      form = name ? formOf(await readSchedule(name)) : newForm();
+      before = JSON.stringify(form);
+    }
+    if (!form) return;
+    const timing = { ...definitionOf(form), name: form.name || "new" };
+    upcoming = form[form.kind] ? await readNextRuns(timing) : null;
+  }
+
+  const saving = task(async () => {
+    const mistake = form.body.trim() && jsonError(form.body);
+    if (mistake) throw new Error(`Input: ${mistake}`);
+    if (name && JSON.stringify(formOf(await readSchedule(name))) !== before)
+      throw new Error("Nothing was saved: the schedule has changed since you began. Reload.");
+    const body = form.body.trim() ? JSON.parse(form.body, exactly) : undefined;
+    const [method, path] = name ? ["PUT", pathOf(name)] : ["POST", "schedules"];
+    const saved = await request(method, path, { ...definitionOf(form), body });
+    toast("Saved.");
+    go(toSchedule(saved.name));
+  });
+
+  const fields = () =>
+    h(
+      "form.card.body.stack",
+      { onsubmit: saving.run, oninput: refresh },
+      !name && input("Name", form, "name", { required: true, placeholder: "nightly-report" }),
+      h(".fields", targetFields(form)),
+      field(
+        "Input, as JSON",
+        h("textarea", { ...bound(form, "body"), rows: 4, placeholder: "None" }),
+      ),
+      h(".fields", timingFields(form)),
+      h(
+        ".fields",
+        select("If the previous run has not ended", form, "overlap", Object.entries(OVERLAPS)),
+        select("Of missed moments", form, "catch_up", Object.entries(CATCH_UPS)),
+      ),
+      h(
+        "details",
+        h("summary", "Start, end, jitter and scope"),
+        h(
+          ".stack",
+          h(".fields", timeInput("Start", form, "start"), timeInput("End", form, "end")),
+          h(
+            ".fields",
+            input("Jitter", form, "jitter", { placeholder: "None, or 30s" }),
+            input("Scope", form, "scope", { placeholder: "None" }),
+            input("Limit key", form, "limit_key", { placeholder: "None" }),
+          ),
+        ),
+      ),
+      failure(saving.error),
+      h(
+        ".actions",
+        submit(name ? "Save" : "Create", saving),
+        h("a.button", { href: name ? toSchedule(name) : to("schedules") }, "Discard"),
+      ),
+    );
+
+  function content() {
+    if (!may("operate")) return notice("quiet", "You may not change schedules here.");
+    if (!form) return form === null ? unknownSchedule(name) : loading();
+    const none = upcoming ? "No moment lies in the future." : "Say when the schedule runs.";
+    return h(".split.reverse", fields(), nextRunsCard(upcoming ?? { runs: [] }, none));
+  }
+
+  const title = name ? `Change ${name}` : "New schedule";
+  const about = name ? "No run is lost or repeated" : "Each run is an ordinary invocation";
+  const hasDraft = () => !!form && JSON.stringify(form) !== before;
+  return { title, load, render: () => [heading(title, about), content()], hasDraft };
+}
+
+function newForm() {
+  const { timeZone } = Intl.DateTimeFormat().resolvedOptions();
+  const form = { kind: "cron", time_zone: timeZone, overlap: "skip", catch_up: "last" };
+  return { ...form, service: "", handler: "", body: "" };
+}
+
+const formOf = (schedule) =>
+  schedule && {
+    ...Object.fromEntries(FIELDS.map((name) => [name, schedule[name] ?? ""])),
+    ...targetOf(schedule),
+    kind: schedule.cron ? "cron" : "every",
+    body: JSON.stringify(schedule.body, null, 2) ?? "",
+  };
+
+const isKeyed = ({ service, key }) =>
+  (serviceNamed(service)?.ty ?? (key || "Service")) !== "Service";
+
+function definitionOf(form) {
+  const unused = form.kind === "cron" ? ["every"] : ["cron", "time_zone"];
+  const names = FIELDS.filter((name) => !unused.includes(name));
+  return {
+    ...filled(Object.fromEntries(names.map((name) => [name, form[name]?.trim()]))),
+    target: [form.service, ...(isKeyed(form) ? [form.key] : []), form.handler].join("/"),
+  };
+}
+
+function targetFields(form) {
+  const handlers = () => serviceNamed(form.service)?.handlers ?? [];
+  const options = (chosen, known) =>
+    [...new Set([chosen, ...known.map(({ name }) => name)])]
+      .sort()
+      .map((name) => [name, name || "Choose…"]);
+  function suggestInput() {
+    const schema = handlers().find(({ name }) => name === form.handler)?.input_json_schema;
+    if (form.body && form.body !== form.example) return;
+    form.body = form.example = schema ? JSON.stringify(example(schema), null, 2) : "";
+  }
+  function chooseHandler() {
+    form.handler = handlers()[0]?.name ?? "";
+    suggestInput();
+  }
+  const choice = (label, name, known, onchange) =>
+    select(label, form, name, options(form[name], known), { required: true, onchange });
+  return [
+    choice("Service", "service", session.services, chooseHandler),
+    isKeyed(form) && input("Key", form, "key", { required: true }),
+    choice("Handler", "handler", handlers(), suggestInput),
+  ];
+}
+
+const timingFields = (form) => [
+  select("When", form, "kind", KINDS),
+  form.kind === "cron"
+    ? [
+        input("Minute, hour, day, month, weekday", form, "cron", {
+          required: true,
+          placeholder: "30 6 * * MON-FRI",
+        }),
+        input("Time zone", form, "time_zone", { placeholder: "UTC" }),
+      ]
+    : input("Every", form, "every", { required: true, placeholder: "90s, 15m or 1h" }),
+];

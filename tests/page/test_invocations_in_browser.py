@@ -1,0 +1,89 @@
+"""What the page shows of invocations without a click, in a real browser against a real node."""
+
+from __future__ import annotations
+
+import subprocess
+from urllib.parse import quote
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from tests.page import barcodes
+from tests.page.shop import PEAR, call, failing_checkout, send
+from tests.page.steps import MARKUP, card, check_views, confirm, press, see, visit
+from tests.process.node_processes import NodeProcess
+
+pytestmark = pytest.mark.process
+
+
+def test_values_show_without_a_click(page: Page, node: NodeProcess) -> None:
+    """Goal: input, output and the start of each step's value, also of a large or hostile one."""
+    visit(page, node, f"invocations/{send(node, 'Cart/ida/add', PEAR)}")
+    expect(card(page, "Input").locator("pre")).to_contain_text('"name": "pear"')
+    expect(card(page, "Output").locator("pre")).to_have_text("1")
+    expect(page.get_by_role("button", name="set items")).to_contain_text('{"pear": 2}')
+    large = send(node, "Greeter/greet", MARKUP + "é" * 400_000)
+    check_views(page, node, {f"invocations/{large}": f'"Hello {MARKUP}'})
+    expect(card(page, "Input")).to_contain_text("The first 4 KiB of 2.3 MiB")
+
+
+def test_a_failing_call_stands_out_and_a_kill_is_no_failure(page: Page, node: NodeProcess) -> None:
+    """Goal: the row of a call has its callee's failure; a killed one is counted apart."""
+    checkout = failing_checkout(node, "jo", "card expired")
+    visit(page, node, f"invocations/{checkout}")
+    expect(page.locator(".row.warn")).to_contain_text("Payment/chargeValueError('card expired')")
+    expect(page.locator(".index")).to_have_text(["0", "1", "2", "3", "4"])
+    visit(page, node, "invocations")
+    expect(page.get_by_role("button", name="Retrying")).to_have_text("Retrying1")
+    visit(page, node, f"invocations/{checkout}")
+    press(page, "Kill…")
+    confirm(page, "Kill")
+    expect(page.locator("h1")).to_contain_text("Killed")
+    visit(page, node, f"invocations/{send(node, 'Greeter/linger')}")
+    see(page, "sleeps")
+    press(page, "Cancel…")
+    confirm(page, "Cancel invocation")
+    expect(page.locator("h1")).to_contain_text("Cancelled")
+    visit(page, node, "")
+    page.get_by_role("link", name="3 killed or cancelled").click()
+    see(page, "3 invocations")
+    send(node, "Cart/kim/checkout")
+    press(page, "Failed")
+    expect(page.locator("tbody tr")).to_contain_text(["the cart is empty"])
+    expect(page.locator("tbody tr")).to_have_count(1)
+
+
+def test_the_list_has_a_time_range(page: Page, node: NodeProcess) -> None:
+    """Goal: filters apply without a button, and both kinds of range are part of the address."""
+    call(node, "Cart/lea/add", PEAR)
+    visit(page, node, "invocations")
+    page.get_by_label("Key", exact=True).fill("lea")
+    page.get_by_label("Created").select_option("Last hour")
+    expect(page).to_have_url(f"{node.admin}/ui/#/invocations?key=lea&created=1h")
+    expect(card(page, "1 invocation")).to_contain_text("Cart/lea/add")
+    page.get_by_label("Created").select_option("between")
+    page.get_by_label("Until").fill("2020-01-01T10:00")
+    see(page, "No invocation matches")
+    page.reload()
+    expect(page.get_by_label("Until")).to_have_value("2020-01-01T10:00")
+    page.get_by_label("Until").fill("2999-01-01T10:00")
+    see(page, "Cart/lea/add")
+    page.get_by_label("From").fill("2998-01-01T10:00")
+    see(page, "No invocation matches")
+    check_views(page, node, {f"invocations?created={quote(MARKUP)}": "is no time range"})
+
+
+def test_a_service_translates_its_own_format(page: Page, node: NodeProcess) -> None:
+    """Goal: users write and read JSON, and see the bytes if the service cannot translate them."""
+    barcodes.register(node)
+    visit(page, node, "services/Barcodes")
+    page.get_by_label("Input").fill("[1, 2, 200]")
+    press(page, "Call")
+    expect(page.locator(".payload pre")).to_have_text("[ 200, 2, 1 ]")
+    command = page.locator(".snippet pre").inner_text()
+    assert subprocess.check_output(command, shell=True) == bytes([200, 2, 1])
+    page.get_by_role("link", name="Open the invocation").click()
+    expect(card(page, "Input")).to_contain_text("[ 1, 2, 200 ]3 B, decoded by the service")
+    page.route("**/serdes/**", lambda route: route.fulfill(status=500, json={"message": MARKUP}))
+    page.reload()
+    expect(card(page, "Output")).to_contain_text(f"c8 02 01As stored, because {MARKUP}")
