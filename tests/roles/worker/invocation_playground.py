@@ -115,7 +115,7 @@ async def ended(
 async def status(worker: Worker, invocation: RawInvocationId) -> str:
     """The status of the invocation in `sys_invocation`, or "none"."""
     rows: Rows = await worker.ask(ReadRows(P0, "sys_invocation", invocation=invocation))
-    return "none" if not rows.rows else next(v for v in rows.rows[0][-3:-2])
+    return "none" if not rows.rows else rows.rows[0][SYS_INVOCATION.names.index("status")]
 
 
 async def column(worker: Worker, invocation: RawInvocationId, name: str) -> object:
