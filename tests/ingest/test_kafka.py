@@ -31,6 +31,7 @@ from restate_node.ingest.series import Bookmark
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
+from tests.access.guarded_node import logged, token, wait_for_line, write_tokens
 from tests.process.node_processes import (
     HOST,
     NodeProcess,
@@ -433,3 +434,29 @@ def test_a_client_that_still_sends_keeps_its_status(node: NodeProcess) -> None:
             events |= {type(event): event for event in client.receive_data(connection.recv(4096))}
     assert (b"grpc-status", b"12") in events[TrailersReceived].headers
     assert events[StreamReset].error_code == ErrorCodes.NO_ERROR
+
+
+def test_a_token(topic: Topic, tmp_path: Path) -> None:
+    """Goal: it sends a token from a file or a variable, and stops without a good one. How: the node
+    requires tokens for the time of this test.
+    """
+
+    def reload(*lines: str) -> None:
+        count = len(logged(topic.node, "configuration reloaded"))
+        topic.node.tables = lines
+        topic.node.write_config()
+        topic.node.running.send_signal(signal.SIGHUP)
+        wait_for_line(topic.node, "configuration reloaded", count=count + 1)
+
+    topic.produce(range(20))
+    (tmp_path / "token").write_text(f"{token('invoke')}\r\n")
+    reload(write_tokens(tmp_path), 'ingress.auth-mode = "require"')
+    try:
+        for name, said in (("wrong", "RESTATE_AUTH_TOKEN"), ("limited", "role invoke for List")):
+            outcome = run(topic.command(), variables={"RESTATE_AUTH_TOKEN": token(name)})
+            assert outcome.code == 1 and said in outcome.err.splitlines()[-1], outcome
+        topic.ingest("--token-file", str(tmp_path / "token"), *QUICK_COMMITS)
+        topic.wait(lambda: topic.committed() == 20, "all are delivered")
+    finally:
+        reload()
+    topic.check_once_and_in_order(20)
