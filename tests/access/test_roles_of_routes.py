@@ -42,7 +42,7 @@ from tests.process.test_ingress_processes import wait_for_child
 from tests.promises.public_api import INGRESS_PATHS, INVOCATION
 from tests.waiting import until
 
-OPEN = {"GET /health", "GET /cluster-health"}
+OPEN = {"GET /health", "GET /cluster-health", "POST /ui/api/login", "POST /ui/api/logout"}
 HAVE = {
     "invoke": {"invoke", "admin"},
     "read": {"read", "operate", "admin"},
@@ -143,8 +143,7 @@ async def test_the_admin_port(node: NodeProcess, client: Client) -> None:
     """Goal: each route serves its role and no weaker one. How: all routes with all tokens."""
     for request, path in admin_paths().items():
         filled = re.sub(r"\{[\w:]+\}", "x", request)
-        if path.role is not None or request.startswith("GET"):
-            await check(client, node.admin, filled, path.role)
+        await check(client, node.admin, filled, path.role)
     await check(client, node.admin, "PATCH /v3/invocations/x/kill", "operate")
     for unknown in ("GET /nothing", "PUT /version", "GET /v9/health", "POST /ui/", "POST /health"):
         await check(client, node.admin, unknown, "read")
@@ -199,6 +198,10 @@ async def test_a_token_goes_no_further(node: NodeProcess, client: Client) -> Non
     ).json
     assert (seen["x-restate-caller"], seen["cookie"]) == ("invoke", "a=1")
     assert (await client.ask(node.ingress, asked, cookie=cookie)).status == 401
+    forged = await client.ask(
+        node.admin, "POST /schedules/a/pause", cookie=cookie, origin=node.ingress
+    )
+    assert forged.status == 401
     send = "POST /ui/api/send?service=Mirror&handler=headers"
     sent = (await client.ask(node.admin, send, cookie=cookie)).json["invocationId"]
     seen = (await client.ask(node.ingress, f"GET /restate/attach/{sent}", "limited")).json

@@ -204,7 +204,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             cluster=_admin(node).sources,
             activity=Activity(_query_engine(node), node.clock),
             clock=node.clock,
-            gate=node.live.gates.admin,
+            gates=node.live.gates,
             ingress=ingress_api(node.ingress_parts(), node.live.gates.page_calls),
             admin_api=admin_api(node),
         )

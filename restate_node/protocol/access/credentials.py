@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from typing import Final
 
 COOKIE: Final = "restate_token"
+PAGE_HEADER: Final = b"x-restate-page"
+"""Browsers also send the cookie for pages at other ports of the host, but not this header."""
 _COOKIE_START: Final = COOKIE.encode() + b"="
 
 Fields = Sequence[tuple[bytes, bytes]]
@@ -21,7 +23,10 @@ def bearer_token(authorization: bytes) -> bytes | None:
 
 
 def cookie_token(headers: Fields) -> bytes | None:
-    """The token in the cookie of the web page."""
+    """The token in the cookie of the web page, unless another page has sent the request."""
+    names = {name for name, _ in headers}
+    if b"origin" in names and PAGE_HEADER not in names:
+        return None
     for name, value in headers:
         for cookie in map(bytes.strip, value.split(b";") if name == b"cookie" else ()):
             if cookie.startswith(_COOKIE_START):

@@ -7,6 +7,7 @@
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
     POST /ui/api/next-runs       when a schedule would run
     POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
+    POST /ui/api/login, logout   page.login
     any other path               the admin API, which the page uses for everything else
 
 The routes below `/ui/api` are private to the page. They use POST because browsers then send
@@ -26,7 +27,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from restate_node.access.gate import Gate
+from restate_node.access.gate import Gates
 from restate_node.protocol.access.credentials import credentials_of
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
@@ -35,6 +36,7 @@ from restate_node.protocol.schedules.timetable import InvalidSchedule
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.cluster_map import cluster_map
 from restate_node.roles.admin.page.files import file_response
+from restate_node.roles.admin.page.login import Logins
 from restate_node.roles.admin.page.peers import AdminPeers
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.guard import audit, forbidden, guarded
@@ -48,7 +50,8 @@ from restate_node.types.access import AccessRole
 from restate_node.types.execution.schedule_documents import NewSchedule
 
 _ONLY_READS: Final = re.compile(
-    r"(/v\d)?/(query|internal/services/[^/]+/serdes/.+)|/ui/api/(cluster|activity|next-runs)"
+    r"(/v\d)?/(query|internal/services/[^/]+/serdes/.+)"
+    r"|/ui/api/(cluster|activity|next-runs|login|logout)"
 )
 _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
 """The roles that controls of the page need."""
@@ -68,9 +71,9 @@ class PageSources:
     cluster: ClusterSources
     activity: Activity
     clock: Clock
-    gate: Gate
+    gates: Gates
     ingress: AsgiApplication
-    """Behind a gate that takes the page's credentials, and removes them."""
+    """Behind `gates.page_calls`, which takes the page's credentials, and removes them."""
     admin_api: AsgiApplication
 
 
@@ -84,6 +87,7 @@ class PageApplication:
     def __init__(self, sources: PageSources) -> None:
         self._sources = sources
         self._peers = AdminPeers(sources.node_name, sources.cluster)
+        logins = self._logins = Logins(sources.gates.admin, sources.gates.page_calls)
         read, invoke = AccessRole.READ, AccessRole.INVOKE
         self.paths = [
             AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
@@ -91,8 +95,12 @@ class PageApplication:
             AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
             AdminPath("POST", "/ui/api/next-runs", self._next_runs, "Times of runs", role=read),
             AdminPath("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),
+            AdminPath("POST", "/ui/api/login", logins.log_in, "Log in", role=None),
+            AdminPath("POST", "/ui/api/logout", logins.log_out, "Log out", role=None),
         ]
-        self._handlers = {(one.method, one.path): guarded(one, sources.gate) for one in self.paths}
+        self._handlers = {
+            (one.method, one.path): guarded(one, sources.gates.admin) for one in self.paths
+        }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         answer = self._sources.admin_api
@@ -102,7 +110,7 @@ class PageApplication:
 
     async def _route(self, request: Request) -> AsgiApplication:
         if (objection := self._objection(request)) is not None:
-            return forbidden(self._sources.gate, request.scope, objection)
+            return forbidden(self._sources.gates.admin, request.scope, objection)
         if (handler := self._handlers.get((request.method, request.scope["path"]))) is not None:
             return await handler(request)
         match request.method, request.scope["path"]:
@@ -132,16 +140,18 @@ class PageApplication:
         peers = () if name else (await self._peers.addresses()).values()
         return file_response(name or "index.html", request.headers.get("if-none-match"), peers)
 
-    async def _cluster(self, _: Request) -> Response:
+    async def _cluster(self, request: Request) -> Response:
         sources, metadata = self._sources, self._sources.cluster.metadata
         state = await sources.cluster.collector.settled()
         nodes, table = metadata.nodes.value, metadata.partition_table.value
+        changes = () if sources.read_only else _CHANGES
         about = {
             "node": sources.node_name,
             "fingerprint": self._fingerprint,
             "peers": await self._peers.addresses(),
             "read_only": sources.read_only,
-            "may": () if sources.read_only else _CHANGES,
+            "may": [role for role in changes if self._logins.may(request, role)],
+            "user": self._logins.user(request),
             "schema_version": metadata.schema.value.version,
             "now_ms": sources.clock.unix_ms(),
         }

@@ -6,6 +6,9 @@ const TIMEOUT_MS = 75_000; // The node ends a query earlier, and says why.
 /** The node did not answer. A change may have happened nevertheless. */
 export class Unreachable extends Error {}
 
+/** The request needs a token, or another one. */
+export class NotAllowed extends Error {}
+
 /** Returns the JSON of the answer. A `body` that is a string or bytes is sent as it is. */
 export async function request(method, path, body, options = {}) {
   const { headers, reviver, wantsBytes, signal = AbortSignal.timeout(TIMEOUT_MS) } = options;
@@ -13,7 +16,7 @@ export async function request(method, path, body, options = {}) {
   const wanted = new Request(`../${path}`, {
     method,
     signal,
-    headers: { accept: "application/json", ...content, ...headers },
+    headers: { accept: "application/json", "x-restate-page": "1", ...content, ...headers },
     body: typeof body === "string" || body instanceof Uint8Array ? body : JSON.stringify(body),
   });
   const response = await fetch(wanted).catch(() => {
@@ -26,7 +29,9 @@ export async function request(method, path, body, options = {}) {
   const answer = isJson && text ? JSON.parse(text, reviver) : null;
   if (response.ok) return answer;
   if (response.status >= 502 && !isJson) throw new Unreachable("A proxy cannot reach the node.");
-  throw new Error(answer?.message ?? `The request failed with status ${response.status}.`);
+  const message = answer?.message ?? `The request failed with status ${response.status}.`;
+  const lacksRole = response.status === 403 && message.startsWith("this needs the role");
+  throw new (response.status === 401 || lacksRole ? NotAllowed : Error)(message);
 }
 
 async function boundedBody(response) {

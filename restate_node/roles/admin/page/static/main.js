@@ -7,11 +7,12 @@
 //   hasDraft()  optional: whether leaving would lose what the user has typed
 
 import { current, go, to, toInvocation } from "./address.js";
-import { Unreachable } from "./api.js";
+import { NotAllowed, Unreachable } from "./api.js";
 import { closeDialog, dialog } from "./dialog.js";
 import { h, mount, redraw } from "./dom.js";
 import { moveToPeer, silenceNotice, takeFormerNode } from "./failover.js";
 import { onKey, showKeys } from "./keys.js";
+import { loginCard, userControls } from "./login.js";
 import { Poller } from "./poller.js";
 import { health } from "./problems.js";
 import { loadSession, serviceNamed, session } from "./session.js";
@@ -133,13 +134,17 @@ function topBar() {
           to("cluster"),
           nodePoller.error ? badge("bad", "No answer") : badge(...health(cluster)),
         ),
+      userControls(),
       tool("◐", "Switch between light and dark", switchTheme),
       tool("?", "Keyboard shortcuts", showKeys),
     ),
   );
 }
 
+const isLockedOut = () => nodePoller.error instanceof NotAllowed;
+
 function page() {
+  if (isLockedOut()) return [h("main", loginCard(nodePoller.error))];
   const isSilent = session.cluster && nodePoller.error instanceof Unreachable;
   return [
     topBar(),
@@ -158,4 +163,4 @@ document.documentElement.dataset.theme = recall("theme") ?? "";
 mount(document.getElementById("page"), page);
 const nodePoller = new Poller(watchNode);
 addEventListener("hashchange", openView);
-addEventListener("keydown", (event) => onKey(event, view?.hasDraft?.()));
+addEventListener("keydown", (event) => isLockedOut() || onKey(event, view?.hasDraft?.()));

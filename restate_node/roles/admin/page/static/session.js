@@ -13,6 +13,8 @@ export const now = () => Date.now() + clockOffsetMs;
 
 /** Each control that changes something asks here. `what` is invoke, operate or admin. */
 export const may = (what) => session.cluster.may.includes(what);
+export const mayCall = (service) =>
+  may("invoke") && (session.cluster.user?.services?.includes(service) ?? true);
 
 export const serviceNamed = (name) => session.services.find((service) => service.name === name);
 export const deploymentOf = (id) => session.deployments.find((known) => known.id === id);

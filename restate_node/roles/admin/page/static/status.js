@@ -105,6 +105,12 @@ function advice({ invocation, steps }) {
   return last_failure && `Fix the cause, and run the service at the same address. ${next}`;
 }
 
+/** Nothing for a caller without a token: its address is among the details. */
+function byWhom({ operations_json }, verb) {
+  const by = JSON.parse(operations_json ?? "[]").findLast((one) => one.operation === verb)?.by;
+  return by && !by.startsWith("anonymous@") ? ` by ${by}` : "";
+}
+
 function clause(history, blocker) {
   const { invocation } = history;
   const { last_failure, last_failure_related_command_name: step } = invocation;
@@ -126,15 +132,15 @@ function clause(history, blocker) {
     case "paused":
       return last_failure
         ? ["is paused after a failure", error]
-        : "was paused by an operator, and waits until you resume it";
+        : `was paused${byWhom(invocation, "pause") || " by an operator"}, and waits until you resume it`;
     case "success":
       return `succeeded after ${duration(Date.parse(invocation.completed_at) - Date.parse(invocation.created_at))}`;
     case "failure":
       return ["failed, and is not retried: ", quote(invocation.completion_failure)];
     case "killed":
-      return "was killed, and has undone nothing";
+      return `was killed${byWhom(invocation, "kill")}, and has undone nothing`;
     case "cancelled":
-      return "was cancelled";
+      return `was cancelled${byWhom(invocation, "cancel")}`;
     default:
       return (
         waitClause(history) ?? ["is running", last_failure && [" again after a failure", error]]

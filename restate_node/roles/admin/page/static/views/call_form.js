@@ -11,7 +11,7 @@ import { formatOf, readHistory, readPayloads } from "../journal.js";
 import { example, violations } from "../json_schema.js";
 import { hasPreview, payloadBlock, previewPath, translate } from "../payloads.js";
 import { refresh } from "../poller.js";
-import { may, session } from "../session.js";
+import { mayCall, session } from "../session.js";
 import { explanation, readChain } from "../status.js";
 import {
   bound,
@@ -125,7 +125,7 @@ export function callForm(service, handler) {
         !handler.public && notice("quiet", "This handler is private: only services can call it."),
         h(
           "fieldset",
-          { disabled: isBlocked || !handler.public || !may("invoke") },
+          { disabled: isBlocked || !handler.public || !mayCall(service.name) },
           submit("Call", sending),
         ),
         failure(sending.error),
@@ -175,9 +175,10 @@ function curl({ target: { service, key, handler, scope, delay }, headers, body }
   const url = `${ingress}/${segments.map(encodeURIComponent).join("/")}${search({ delay })}`;
   const data = body ? `--data-raw ${shellWord(body)}` : "-X POST";
   const encoder = body && format && new URL(`../${previewPath("encode", format)}`, location).href;
+  const token = session.cluster.user ? ' -H "Authorization: Bearer $RESTATE_AUTH_TOKEN"' : "";
   return [
-    ...(encoder ? [`curl -fsS ${shellWord(encoder)} ${data} |`] : []),
-    `curl ${shellWord(url)}`,
+    ...(encoder ? [`curl -fsS ${shellWord(encoder)}${token} ${data} |`] : []),
+    `curl ${shellWord(url)}${token}`,
     ...Object.entries(headers).map(([name, value]) => `-H ${shellWord(`${name}: ${value}`)}`),
     encoder ? "--data-binary @-" : data,
   ].join(" \\\n  ");

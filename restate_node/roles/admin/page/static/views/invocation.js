@@ -77,10 +77,14 @@ const unknown = () =>
     link(to("invocations"), "Show all invocations"),
   );
 
+const operation = ({ operation: verb, by, at_ms }) =>
+  h("div", `${verb} by ${by}, `, localTime(new Date(at_ms).toISOString()));
+
 function details(invocation) {
   const { invoked_by_id: caller, restarted_from: former, completed_at, limit_key } = invocation;
   const { service, key, scope } = objectOf(invocation);
   const deployment = invocation.pinned_deployment_id ?? invocation.last_attempt_deployment_id;
+  const operations = JSON.parse(invocation.operations_json ?? "[]");
   return facts({
     Service: link(toService(service, invocation.target_handler_name), service),
     "State of the key":
@@ -95,6 +99,7 @@ function details(invocation) {
     Deployment: deploymentOf(deployment)?.uri ?? deployment,
     Created: localTime(invocation.created_at),
     Completed: completed_at && localTime(completed_at),
+    Operators: operations.length > 0 && operations.map(operation),
     Trace: invocation.trace_id,
   });
 }

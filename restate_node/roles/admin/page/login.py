@@ -1,0 +1,88 @@
+"""Logs a browser in: it trades a token for a cookie that scripts cannot read.
+
+The cookie holds the token itself. So nodes keep no sessions, and a login ends when its token
+expires or is revoked, or when the browser closes.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Any, Final
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
+
+from restate_node.access.audit import Change, address_of, audited
+from restate_node.access.gate import Gate
+from restate_node.protocol.access.credentials import COOKIE
+from restate_node.protocol.access.principals import Principal
+from restate_node.roles.admin.rest.exchange import RequestRefused, read
+from restate_node.roles.admin.rest.guard import visit_of
+from restate_node.types.access import AccessRole
+from restate_node.types.options.choices import AuthMode
+
+TOKEN_BYTES_MAX: Final = 4000
+"""Browsers drop larger cookies."""
+_TOKEN: Final = re.compile(r"[\w.~+/=@-]+", re.ASCII)
+
+
+class _Logout(msgspec.Struct, kw_only=True):
+    root: Annotated[str, msgspec.Meta(pattern=r"\A/[\w./~%-]{0,256}\Z")] = "/"
+    """The path of the admin API in the browser. Other programs behind a proxy get no cookie."""
+
+
+class _Login(_Logout, kw_only=True):
+    token: str
+
+
+class Logins:
+    """The handlers, and what the page shows of its user."""
+
+    def __init__(self, admin: Gate, calls: Gate) -> None:
+        """`calls` is the gate of the calls that the page starts."""
+        self._admin = admin
+        self._calls = calls
+
+    async def log_in(self, request: Request) -> Response:
+        wanted = await read(request, _Login)
+        token = wanted.token.strip().removeprefix("Bearer ")
+        caller = self._admin.identify(token.encode(errors="replace"))
+        denial = caller.denial(AccessRole.READ)
+        if denial is not None and (self._admin.is_enforcing or denial.status == 401):
+            visit_of(request).report(denial)
+            raise RequestRefused(denial.status, denial.reason)
+        if len(token) > TOKEN_BYTES_MAX or not _TOKEN.fullmatch(token):
+            raise RequestRefused(400, "this token does not fit into a cookie: use a shorter one")
+        with audited(Change(caller.name, address_of(request.scope), "page", "log_in", [], "ok")):
+            return _with_cookie(request, wanted.root, token)
+
+    async def log_out(self, request: Request) -> Response:
+        return _with_cookie(request, (await read(request, _Logout)).root, "")
+
+    def user(self, request: Request) -> dict[str, Any] | None:
+        """None if no port checks tokens. `services` limits its calls."""
+        if self._calls.mode is AuthMode.OFF:
+            return None
+        caller = self._calls.visit(request.scope).caller
+        known = caller if isinstance(caller, Principal) else None
+        return {
+            "name": known and known.name,
+            "roles": [role for role in AccessRole if known and role in known.roles],
+            "services": known.services if known and self._calls.is_enforcing else None,
+            "has_cookie": COOKIE in request.cookies,
+        }
+
+    def may(self, request: Request, role: AccessRole) -> bool:
+        """Whether the user's requests with this role would be served."""
+        gate = self._calls if role is AccessRole.INVOKE else self._admin
+        return gate.visit(request.scope).may(role)
+
+
+def _with_cookie(request: Request, root: str, token: str) -> Response:
+    """An empty token deletes it. A proxy may have ended TLS, which only the origin tells."""
+    is_secure = request.headers.get("origin", f"{request.scope['scheme']}:").startswith("https:")
+    parts = [f"{COOKIE}={token}", f"Path={root}", "HttpOnly", "SameSite=Strict"]
+    parts += ["Secure"] * is_secure + ["Max-Age=0"] * (not token)
+    headers = {"set-cookie": "; ".join(parts), "cache-control": "no-store"}
+    return Response(status_code=204, headers=headers)

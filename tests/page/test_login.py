@@ -1,0 +1,102 @@
+"""The page of a node that requires tokens."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from restate_node.types.access import TokenEntry
+from tests.access.guarded_node import (
+    ENTRIES,
+    entry,
+    logged,
+    running,
+    token,
+    wait_for_line,
+    write_tokens,
+)
+from tests.page.shop import register, send
+from tests.page.steps import check_views, confirm, press, see, visit
+from tests.process.node_processes import NodeProcess
+
+pytestmark = pytest.mark.process
+
+LONG = "a.very.long.name.of.a.user@subdivision.example.com"
+KNOWN = (*ENTRIES, entry(LONG, "read", "invoke", services=("Payment",)))
+
+
+def reload(node: NodeProcess, *entries: TokenEntry) -> None:
+    count = len(logged(node, "configuration reloaded"))
+    node.tables = [write_tokens(node.directory, entries), 'admin.auth-mode = "require"']
+    node.write_config()
+    node.running.send_signal(signal.SIGHUP)
+    wait_for_line(node, "configuration reloaded", count=count + 1)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with running(tmp_path_factory.mktemp("login")) as started:
+        register(started)
+        reload(started, *KNOWN)
+        yield started
+
+
+def log_in(page: Page, name: str) -> None:
+    page.get_by_label("Token").fill(token(name))
+    press(page, "Log in")
+
+
+def test_an_operator(page: Page, node: NodeProcess) -> None:
+    """Goal: the page asks, says why a token does not do, hides it from scripts, and names who has
+    acted. How: log in at the address of an invocation, kill it, and log out.
+    """
+    visit(page, node, f"invocations/{send(node, 'Greeter/linger')}")
+    for name, said in (("wrong", "not known"), ("invoke", "the role read"), ("expired", "expired")):
+        log_in(page, name)
+        expect(page.get_by_role("alert")).to_contain_text(said)
+    log_in(page, "operate")
+    expect(page.locator(".user")).to_have_text("operate")
+    [cookie] = page.context.cookies()
+    assert (cookie.get("httpOnly"), cookie.get("sameSite")) == (True, "Strict")
+    assert "rst_" not in page.evaluate("document.cookie + JSON.stringify(localStorage)")
+    press(page, "Kill…")
+    confirm(page, "Kill")
+    see(page, "was killed by operate")
+    assert logged(node, "audit who=operate", "kill", "via=page") and not logged(node, "rst_")
+    visit(page, node, "services")
+    see(page, "Greeter")
+    expect(page.get_by_role("link", name="Register a deployment")).to_have_count(0)
+    press(page, "Log out")
+    expect(page.get_by_label("Token")).to_be_visible()
+    assert page.context.cookies() == []
+
+
+def test_a_reader(page: Page, node: NodeProcess) -> None:
+    """Goal: it sees all, and is offered only what it may. How: it may also call one service."""
+    lingering = send(node, "Greeter/linger")
+    visit(page, node, "")
+    log_in(page, LONG)
+    check_views(page, node, {f"invocations/{lingering}": "Timeline"})
+    expect(page.get_by_role("button", name="Kill")).to_have_count(0)
+    visit(page, node, "services/Greeter")
+    expect(page.get_by_role("button", name="Call", exact=True)).to_be_disabled()
+    see(page, "Authorization: Bearer $RESTATE_AUTH_TOKEN")
+    visit(page, node, "services/Payment")
+    press(page, "Call")
+    wait_for_line(node, f"audit who={LONG}", "what=send", "result=ok")
+
+
+def test_a_token_expires(page: Page, node: NodeProcess) -> None:
+    """Goal: the page asks again, and keeps what was typed. How: let it expire while editing."""
+    reload(node, *KNOWN, entry("brief", "read"))
+    visit(page, node, "sql")
+    log_in(page, "brief")
+    page.locator("textarea").fill("select 4711")
+    reload(node, *KNOWN, entry("brief", "read", expires_at_ms=1000))
+    see(page, "the token of brief has expired")
+    log_in(page, "read")
+    expect(page.locator("textarea")).to_have_value("select 4711")
+    expect(page.locator(".user")).to_have_text("read")
