@@ -13,7 +13,7 @@ WORKDIR /source
 RUN python3 -m venv /opt/restate-node
 # What the package needs changes rarely: a layer of its own.
 COPY pyproject.toml constraints.txt ./
-RUN python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' \
+RUN python3 -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["clouds"], sep="\n")' \
         > requirements.txt \
     && /opt/restate-node/bin/pip install -c constraints.txt -r requirements.txt
 COPY README.md LICENSE ./

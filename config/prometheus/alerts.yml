@@ -64,3 +64,12 @@ groups:
         annotations:
           summary: "Partition {{ $labels.partition }} has had no snapshot for {{ $value | humanizeDuration }}"
           description: "Its log cannot be trimmed. Look for `snapshot failed` in the log of its leader."
+
+      - alert: RestateBackupTooOld
+        expr: min by (cluster_name) (restate_backup_age_seconds) > 300
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of {{ $labels.cluster_name }} lacks the last {{ $value | humanizeDuration }}"
+          description: "`restatectl backup list` shows the reason."

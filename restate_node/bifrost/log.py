@@ -68,7 +68,7 @@ from restate_node.types.log.chains import (
     SealMarker,
     Segment,
 )
-from restate_node.types.log.offsets import INVALID_LSN, LogTail, Lsn, TailState, to_lsn, to_offset
+from restate_node.types.log.offsets import LogTail, Lsn, TailState, to_lsn, to_offset
 from restate_node.types.log.replication import ReplicationProperty
 
 logger = structlog.get_logger(__name__)
@@ -191,8 +191,9 @@ class Bifrost:
 
     async def trim_point(self, log: LogId) -> Lsn:
         """The highest trimmed LSN, 0 if nothing was trimmed. Raises UnknownLog, LogUnavailable."""
-        point = INVALID_LSN
-        for segment in self._chain(log).segments:
+        chain = self._chain(log)
+        point = Lsn(chain.head.base_lsn - 1)
+        for segment in chain.segments:
             if isinstance(segment, SealMarker):
                 break
             offset = await self.loglet_of(segment).trim_point()

@@ -63,11 +63,21 @@ class Starter:
 
 
 @dataclass(frozen=True, slots=True)
+class Origin:
+    """How a restored cluster begins."""
+
+    fingerprint: int
+    restored_from: int
+    held_since_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class FoundingOrder:
     """An operator's order to found a cluster. `done` tells whether this node has founded it."""
 
     wanted: ClusterConfiguration
     done: asyncio.Future[bool]
+    origin: Origin | None = None
 
 
 class Forming:
@@ -77,6 +87,12 @@ class Forming:
         self, starter: Starter, fabric: Fabric, cache: MetadataCache, clock: Clock, rng: Random
     ) -> None:
         self.order: FoundingOrder | None = None
+        self.objection: str | None = None
+        """Why this node must not found a cluster without an order."""
+        self.is_restoring = False
+        """While set, only the restore may found a cluster here."""
+        self.is_founding = False
+        """Set for good when this node has decided to found the cluster."""
         self._starter = starter
         self._round = AddressRound(starter.configured, fabric, clock)
         self._cache = cache
@@ -107,15 +123,17 @@ class Forming:
             now = self._clock.monotonic()
             if now - started > ROUND_S_MAX:
                 continue
-            wish = self._starter.wish if self.order is None else Standing.ORDERED
             known = tuple(self._known.values())
-            step = decide(Look(me, wish, asked, known, self._looking_since, started, now))
+            step = decide(Look(me, self._wish(), asked, known, self._looking_since, started, now))
+            if isinstance(step, Wait) and (objection := self._objection()) is not None:
+                step = Wait(objection, step.standing)
             if isinstance(step, Wait):
                 self._reason = step.reason
             if isinstance(step, Claim | Wait):
                 self._stand(step.standing)
             elif isinstance(step, Found):
                 self._stand(Standing.FOUNDING)
+                self.is_founding = True
             if not isinstance(step, Claim):
                 return step
 
@@ -126,7 +144,7 @@ class Forming:
         await wait_at_most(seconds, self._news.wait())
         self._news.clear()
 
-    async def found(self, wanted: ClusterConfiguration) -> bool:
+    async def found(self, wanted: ClusterConfiguration, origin: Origin | None = None) -> bool:
         """Found the cluster by an operator's order. Returns False if it already exists. Raises
         MetadataUnavailable.
 
@@ -134,11 +152,12 @@ class Forming:
         """
         if self._starter.belongs():
             return False
-        if self.order is not None:
+        if self.order is not None or (self.is_restoring and origin is None):
             raise MetadataUnavailable(
                 "another provisioning request is in progress", maybe_executed=False
             )
-        order = self.order = FoundingOrder(wanted, asyncio.get_running_loop().create_future())
+        done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        order = self.order = FoundingOrder(wanted, done, origin)
         self._news.set()
         try:
             async with asyncio.timeout(ORDER_S_MAX):
@@ -153,6 +172,16 @@ class Forming:
         """Answer a waiting operator, because the cluster now exists."""
         if self.order is not None and not self.order.done.done():
             self.order.done.set_result(has_founded)
+
+    def _wish(self) -> Standing:
+        if self.order is not None:
+            return Standing.ORDERED
+        return self._starter.wish if self._objection() is None else Standing.LOOKING
+
+    def _objection(self) -> str | None:
+        if self.order is not None:
+            return None
+        return "this node restores a backup" if self.is_restoring else self.objection
 
     def _introduction(self) -> Introduction:
         starter = self._starter

@@ -37,6 +37,8 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("storage", "storage", "The databases on the disks of the nodes"),
     ("sql", "sql", "Query nodes, logs and partitions with SQL"),
     ("why", "why", "Decisions about a log or a partition, and what an invocation waits for"),
+    ("backup", "backup", "The continuous backup of the cluster"),
+    ("restore", "restore", "Turn new nodes into the cluster of a backup"),
     ("hold", "hold", "Stop all handlers and timers, until `release`"),
     ("release", "release", "Let a cluster on hold run handlers again"),
     ("tokens", "tokens", "Tokens for the admin port and the ingress port"),

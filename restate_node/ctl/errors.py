@@ -48,6 +48,11 @@ class CallFailed(CtlError):
         self.reason = reason
 
     @property
+    def details(self) -> str:
+        """The node's own words, without the name of the status."""
+        return self.reason.removeprefix(f"{self.status.lower().replace('_', ' ')}: ")
+
+    @property
     def unreachable(self) -> bool:
         """Whether the node gave no answer, so that this command does not ask it again."""
         return self.status in ("UNAVAILABLE", "DEADLINE_EXCEEDED")

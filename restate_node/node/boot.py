@@ -12,13 +12,13 @@ its cluster is not an error. A refusal is: another cluster, another name, an id 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
 import structlog
 
-from restate_node.cluster.forming import Forming
+from restate_node.cluster.forming import Forming, Origin
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import (
@@ -30,7 +30,6 @@ from restate_node.cluster.metadata_errors import (
 from restate_node.node.marker import binary_version
 from restate_node.protocol.forming import Found, Join, Wait, WrongCluster
 from restate_node.protocol.joining import (
-    FIRST_VERSION,
     Joined,
     JoiningProcess,
     JoinRefused,
@@ -60,7 +59,7 @@ from restate_node.types.timestamps import hlc
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import encode_partition_table
-from restate_node.wire.storage_codec import CodecError
+from restate_node.wire.storage_codec import CodecError, decode_version
 
 logger = structlog.get_logger(__name__)
 
@@ -98,12 +97,15 @@ def default_configuration(options: NodeOptions) -> ClusterConfiguration:
     )
 
 
-async def provision(context: BootContext, wanted: ClusterConfiguration) -> None:
+async def provision(
+    context: BootContext, wanted: ClusterConfiguration, origin: Origin | None = None
+) -> None:
     """Provision the cluster on this node's own metadata server. Raises BootError, StoreError. If
     the node crashes before it is done, `complete` writes the missing objects after the next start.
+    With an `origin`, `node.restoring` writes them.
     """
     assert context.server is not None, "only a metadata server founds a cluster"
-    fingerprint = context.rng.getrandbits(63) | 1
+    fingerprint = context.rng.getrandbits(63) | 1 if origin is None else origin.fingerprint
     configuration = first_configuration(
         candidate(context.options),
         context.options.cluster_name,
@@ -111,6 +113,10 @@ async def provision(context: BootContext, wanted: ClusterConfiguration) -> None:
         FEATURES,
         hlc(context.clock.unix_ms()),
     )
+    if origin is not None:
+        configuration = replace(
+            configuration, held_since_ms=origin.held_since_ms, restored_from=origin.restored_from
+        )
     value = VersionedValue(configuration.version, encode_nodes_configuration(configuration))
     command = Provision(
         RequestId(context.rng.getrandbits(63), 1),
@@ -121,7 +127,8 @@ async def provision(context: BootContext, wanted: ClusterConfiguration) -> None:
     answer = await context.server.answer(command)
     if isinstance(answer, Executed) and isinstance(answer.outcome, Rejected):
         raise BootError(f"the cluster cannot be provisioned: {answer.outcome.message}")
-    await complete(context, wanted)
+    if origin is None:
+        await complete(context, wanted)
     logger.info("cluster provisioned", cluster=context.options.cluster_name)
 
 
@@ -132,22 +139,24 @@ async def complete(context: BootContext, wanted: ClusterConfiguration) -> None:
         MetadataKind.PARTITION_TABLE: encode_partition_table(first_partition_table(wanted)),
     }
     for kind, blob in objects.items():
-        await _write_first(context, kind, blob)
+        if await write_first(context.client, KEY_OF[kind], blob):
+            context.cache.install_blob(kind, blob)
 
 
-async def _write_first(context: BootContext, kind: MetadataKind, blob: bytes) -> None:
-    """Repeat the write until the metadata server, which may still be starting, has the object."""
-    value = VersionedValue(FIRST_VERSION, blob)
+async def write_first(client: MetadataClient, key: str, blob: bytes) -> bool:
+    """Repeat the write until the metadata server, which may still be starting, has the object.
+    Returns False if it had one before.
+    """
+    value = VersionedValue(decode_version(blob), blob)
     while True:
         try:
-            await context.client.put(KEY_OF[kind], value, DoesNotExist())
+            await client.put(key, value, DoesNotExist())
         except PreconditionNotMet:
-            return
+            return False
         except MetadataUnavailable as error:
             logger.warning("new cluster not complete yet", reason=str(error))
         else:
-            context.cache.install_blob(kind, blob)
-            return
+            return True
 
 
 async def become_member(context: BootContext) -> GenerationalNodeId:
@@ -172,8 +181,10 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
         match await forming.look():
             case Found():
                 order = forming.order
-                configured = default_configuration(context.options)
-                await provision(context, configured if order is None else order.wanted)
+                if order is None:
+                    await provision(context, default_configuration(context.options))
+                else:
+                    await provision(context, order.wanted, order.origin)
                 forming.settle(has_founded=order is not None)
                 continue
             case Join(servers):

@@ -8,10 +8,13 @@ runs a node without them.
 
 from __future__ import annotations
 
+from functools import cached_property
+
 import structlog
 
 from restate_node.node.bare_node import BareNode
 from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.restoring import Restorer
 from restate_node.node.running_node import (
     RunningNode,
 )
@@ -38,6 +41,10 @@ class Node(BareNode):
         cause = await self.tasks.shutdown_requested()
         await self._stop(cause)
         return cause
+
+    @cached_property
+    def restorer(self) -> Restorer:
+        return Restorer(self)
 
     @property
     def parts(self) -> RunningNode:
@@ -66,7 +73,7 @@ class Node(BareNode):
             await self.running.supervisor.synchronize()
 
     async def _boot(self) -> None:
-        self.running = await boot(self)
+        self.running = await boot(self, self.restorer)
         self.ready.set(True)
 
     async def _stop(self, cause: ShutdownCause) -> None:

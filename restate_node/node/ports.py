@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from restate_node.runtime.meters import Meters
-from restate_node.runtime.ports import Clock, Disk, ObjectStore, Transport
+from restate_node.runtime.ports import Clock, Disk, ObjectStore, OpenObjects, Transport
 from restate_node.runtime.processes import Coprocess, Processes
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tracing import Tracer
@@ -37,6 +37,8 @@ class Ports:
     """None: this machine cannot run the SQL engine."""
     start_hash_process: Callable[[], Coprocess] | None = None
     """None: no other process can read this disk."""
+    open_backup: OpenObjects | None = None
+    """None: this machine reaches no backups."""
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

@@ -16,7 +16,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Coroutine, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -59,7 +59,7 @@ from restate_node.roles.log_server.start import CannotStart
 from restate_node.roles.metadata_server.member import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
-from restate_node.runtime.ports import ObjectStore, StoreError
+from restate_node.runtime.ports import ObjectStore, OpenObjects, StoreError
 from restate_node.runtime.processes import Processes
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
@@ -70,7 +70,7 @@ from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.host.service_manager import ServiceManager
 from restate_node.runtime.real.http.server import HttpServer
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.real.objects.store import open_objects
+from restate_node.runtime.real.objects.store import open_objects, open_url
 from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
@@ -87,6 +87,7 @@ from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus
 from restate_node.types.nodes import Role
 from restate_node.types.options.choices import ListenMode, LogFormat
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.snapshots import DirectoryDestination, parse_destination
 
 logger = structlog.get_logger(__name__)
 
@@ -188,6 +189,7 @@ def _build(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> No
         _processes(options, data_plane, plan),
         partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES),
         partial(RealCoprocess, HASH_PROGRAM, {DIRECTORY_VARIABLE: str(directory.absolute())}),
+        _backups(options, random.Random(rng.getrandbits(64))),
     )
     return Node(options, ports, str(directory))
 
@@ -208,6 +210,22 @@ def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
     except ValueError as error:
         raise StartError(str(error)) from None
     return None if opened is None else opened[0]
+
+
+def _backups(options: NodeOptions, rng: random.Random) -> OpenObjects:
+    """Check the options now, so that a mistake stops the start. Create the last directory of a
+    `file://` destination, but none above it: a missing one may be a disk that is not mounted.
+    """
+    access = options.backup.or_access_of(options.worker.snapshots)
+    try:
+        open_objects(access, rng)
+    except ValueError as error:
+        raise StartError(str(error)) from None
+    destination = access.destination and parse_destination(access.destination)
+    if isinstance(destination, DirectoryDestination):
+        with suppress(OSError):  # The first request reports it.
+            Path(destination.directory).mkdir(mode=0o750)
+    return partial(open_url, access, rng)
 
 
 async def _serve_fabric_port(

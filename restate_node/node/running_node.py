@@ -21,6 +21,7 @@ from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.service import LogServer
+from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     SnapshotRepository,
@@ -51,6 +52,8 @@ class WorkerParts:
     partitions: PartitionManager
     snapshots: SnapshotRepository | None
     """None without a destination for snapshots."""
+    backup: BackupAgent | None
+    """None without a destination for backups."""
 
 
 @dataclass(frozen=True, slots=True)

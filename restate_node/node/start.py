@@ -1,6 +1,6 @@
 """Starts the parts of a node in order, and returns them as a `RunningNode`.
 
-    [metadata server] ─▶ provision? ─▶ join ─▶ sync ─▶ membership ─▶ [log server] ─▶ log
+    [metadata server] ─▶ provision, restore? ─▶ join ─▶ sync ─▶ membership ─▶ [log server] ─▶ log
                       ─▶ [worker] ─▶ [admin] ─▶ [ingress processes]
 
 The roles of the node decide which parts in brackets exist; `node.start_roles` starts those. A stop
@@ -27,6 +27,7 @@ from restate_node.node import start_roles
 from restate_node.node.bare_node import BareNode
 from restate_node.node.boot import BootContext, become_member, complete, default_configuration
 from restate_node.node.marker import MarkerOfMember
+from restate_node.node.restoring import Restorer
 from restate_node.node.running_node import (
     LogParts,
     RunningNode,
@@ -41,13 +42,13 @@ from restate_node.types.messages.node_rows import ReadNodeRows
 from restate_node.types.nodes import NodesConfiguration
 
 
-async def boot(node: BareNode) -> RunningNode:
+async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
     """Join the cluster and start the roles of the node. Raises BootError."""
     node.tasks.spawn(TaskKind.BACKGROUND, "disk space", node.disk_watch.run())
     node.fabric.seek_detours()
     if node.metadata_server is not None:
         await node.metadata_server.start()
-    me = await _join(node)
+    me = await _join(node, restorer)
     membership = _start_membership(node, me)
     calls = PartitionCalls(node.cache, membership, node.fabric)
     calls.start(node.tasks)
@@ -72,7 +73,7 @@ async def boot(node: BareNode) -> RunningNode:
     return running
 
 
-async def _join(node: BareNode) -> GenerationalNodeId:
+async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
     """Become a member, and read the metadata. If a crash interrupted provisioning, complete it."""
     options, ports = node.options, node.ports
     context = BootContext(
@@ -85,7 +86,10 @@ async def _join(node: BareNode) -> GenerationalNodeId:
         node.metadata_server,
     )
     is_new = not node.belongs_to_cluster()
+    looking = restorer.begin()
     me = await become_member(context)
+    if looking is not None:
+        looking.cancel()
     node.fabric.greet_again()
     structlog.contextvars.bind_contextvars(node=str(me))
     name = str(options.node_name)
@@ -93,9 +97,11 @@ async def _join(node: BareNode) -> GenerationalNodeId:
     await marker.write(node.cluster_format())
     node.tasks.spawn(TaskKind.METADATA_SYNC, "data format", _follow_format(node, marker))
     await node.sync.refresh()
-    if not is_new and not node.cache.partition_table.value.version:
+    is_restored = node.cache.nodes.value.restored_from is not None
+    if not is_new and not is_restored and not node.cache.partition_table.value.version:
         await complete(context, default_configuration(options))
     node.tasks.spawn(TaskKind.METADATA_SYNC, "metadata sync", node.sync.run())
+    await restorer.complete()
     return me
 
 

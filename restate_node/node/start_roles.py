@@ -43,6 +43,9 @@ from restate_node.roles.log_server.repair import RepairedLogServer
 from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import prepare
+from restate_node.roles.worker.backup.agent import BackupAgent
+from restate_node.roles.worker.backup.archive import Archive
+from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.slots import Slots
@@ -174,9 +177,39 @@ def start_worker(
         exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),
     )
     partitions = PartitionManager(context, node.fabric.router, node.cache.partition_table)
-    partitions.start()
+    backup = _backup_agent(node, context, membership, calls, log)
+    partitions.start(backup)
+    if backup is not None:
+        backup.start(partitions.processor)
     node.cache.hold_listeners.append(partitions.follow_hold)
-    return WorkerParts(partitions, snapshots)
+    return WorkerParts(partitions, snapshots, backup)
+
+
+def _backup_agent(
+    node: BareNode,
+    worker: WorkerContext,
+    membership: Membership,
+    calls: PartitionCalls,
+    log: LogParts,
+) -> BackupAgent | None:
+    options, open_backup = node.options.backup, node.ports.open_backup
+    if options.destination is None or open_backup is None:
+        return None
+    archive = Archive(open_backup, options.destination)
+    node.closing.push_async_callback(archive.aclose)
+    return BackupAgent(
+        BackupContext(
+            live_options=node.live.part(lambda live: live.backup),
+            archive=archive,
+            worker=worker,
+            cache=node.cache,
+            log=log.bifrost,
+            fabric=node.fabric,
+            calls=calls,
+            alive=membership.alive,
+            full_disks=membership.full_disks,
+        )
+    )
 
 
 def _stop_leading(
@@ -226,6 +259,9 @@ def _snapshot_repository(node: BareNode, clock: Clock) -> SnapshotRepository | N
         return None
     destination = parse_destination(options.destination)
     prefix = destination.prefix if isinstance(destination, BucketDestination) else ""
+    if node.cache.nodes.value.restored_from is not None:
+        # The snapshots of the former cluster are there, and are ahead of the restored stores.
+        prefix = f"{prefix}/restored-{node.cache.fingerprint:016x}".lstrip("/")
     identity = RepositoryIdentity(
         node.options.cluster_name, node.cache.fingerprint, str(node.options.node_name)
     )

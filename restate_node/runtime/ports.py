@@ -460,3 +460,7 @@ class ObjectStore(Protocol):
     async def close(self) -> None:
         """Release connections and threads. Idempotent."""
         ...
+
+
+OpenObjects: TypeAlias = Callable[[str], tuple[ObjectStore, str]]
+"""The store of a URL, which the caller closes, and the prefix of its keys. Raises ValueError."""

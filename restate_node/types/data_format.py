@@ -48,6 +48,7 @@ class Feature(Enum):
     BOOKMARKS = Format.THIRD, "the last record of a producer (`protocol.partition.bookmark_table`)"
     HOLD = Format.THIRD, "a cluster that runs no handlers (`NodesConfiguration.held_since_ms`)"
     OPERATORS = Format.THIRD, "who has acted on an invocation (`protocol.partition.operations`)"
+    BACKUPS = Format.THIRD, "backups, and clusters that were restored (`types.backups`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -228,6 +228,14 @@ SNAPSHOT_LAG: Final = _PARTITIONS.gauge(
     "and at most the uptime.",
     "partition",
 )
+BACKUP_AGE: Final = _PARTITIONS.gauge(
+    "restate_backup_age_seconds",
+    "Age of the newest time that the backup restores; the uptime while it restores none. Only at "
+    "workers with a `backup.destination`.",
+)
+BACKUP_FAILING: Final = _PARTITIONS.gauge(
+    "restate_backup_failing", "1 if the last upload, full backup or expiry has failed."
+)
 
 _LOG: Final = Topic("Replicated log")
 LOGS: Final = _LOG.gauge("restate_bifrost_logs", "Logs of the cluster.")

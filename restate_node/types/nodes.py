@@ -196,6 +196,8 @@ class NodesConfiguration:
     """The original bytes, which preserve the fields of newer releases (`wire.storage_codec`)."""
     held_since_ms: int | None = None
     """Set while the cluster is on hold: no handler runs, and no timer fires. Since format 3."""
+    restored_from: int | None = None
+    """The fingerprint of the cluster from whose backup this one was restored. Since format 3."""
     _by_name: dict[str, Node] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

@@ -31,6 +31,7 @@ SNAPSHOT_FILES_MAX: Final = 100_000
 RETAINED_SNAPSHOTS_MAX: Final = 1_000
 LATEST_FILE: Final = "latest.json"
 METADATA_FILE: Final = "metadata.json"
+BUCKET_SCHEMES: Final = ("s3", "gs", "az")
 
 _LSN_DIGITS = 20
 _FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
@@ -165,10 +166,11 @@ class LatestSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class BucketDestination:
-    """`s3://bucket/prefix`."""
+    """`s3://bucket/prefix`, or the same with `gs` or `az`."""
 
     bucket: str
     prefix: str
+    scheme: str = "s3"
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,14 +183,19 @@ class DirectoryDestination:
 SnapshotDestination: TypeAlias = BucketDestination | DirectoryDestination
 
 
-def parse_destination(text: str) -> SnapshotDestination:
-    """Parse the location of a repository. Raises ValueError with the expected format."""
-    bucket, _, prefix = text.removeprefix("s3://").partition("/")
-    if text.startswith("s3://") and bucket:
-        return BucketDestination(bucket, prefix.strip("/"))
-    directory = text.removeprefix("file://")
-    if text.startswith("file:///") and directory.strip("/"):
-        return DirectoryDestination(directory)
+def parse_destination(
+    text: str, option: str = "worker.snapshots.destination"
+) -> SnapshotDestination:
+    """Parse the location of snapshots or backups. Raises ValueError, which names the option."""
+    scheme, _, rest = text.partition("://")
+    bucket, _, path = rest.partition("/")
+    prefix = path.strip("/")
+    is_key = not prefix or not {"", ".", ".."}.intersection(prefix.split("/"))
+    if scheme in BUCKET_SCHEMES and bucket and is_key:
+        return BucketDestination(bucket, prefix, scheme)
+    if scheme == "file" and not bucket and prefix and "\0" not in rest:
+        return DirectoryDestination(rest)
     raise ValueError(
-        f"worker.snapshots.destination = {text!r}: write s3://bucket/prefix or file:///directory"
+        f"{option} = {text!r}: write s3://bucket/prefix or file:///directory; "
+        "gs:// and az:// work, too"
     )

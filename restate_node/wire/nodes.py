@@ -76,6 +76,7 @@ class _NodesConfiguration(msgspec.Struct):
     modified_at: U63 | UnsetType | None = UNSET
     features: list[str] = msgspec.field(default_factory=list[str])
     held_since_ms: U63 | UnsetType = UNSET
+    restored_from: int | UnsetType = UNSET
 
 
 class _Release(msgspec.Struct):
@@ -126,6 +127,7 @@ def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
             modified_at=UNSET if configuration.modified_at is None else configuration.modified_at,
             features=list(configuration.features),
             held_since_ms=configuration.held_since_ms or UNSET,
+            restored_from=configuration.restored_from or UNSET,
         ),
         configuration.origin,
     )
@@ -142,6 +144,7 @@ def _build(shape: _NodesConfiguration, origin: bytes) -> NodesConfiguration:
         features=tuple(shape.features),
         origin=origin,
         held_since_ms=shape.held_since_ms or None,
+        restored_from=shape.restored_from or None,
     )
 
 

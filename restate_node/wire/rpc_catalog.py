@@ -5,7 +5,7 @@ for its method, so callers and handlers use structs and never numbers.
 
     10..29 metadata      30..39 gossip and cluster state
     40..59 one loglet    60..69 sequencer    70..89 partitions    90..99 invocations
-    105..109 flow control    110..114 schedules
+    105..109 flow control    110..114 schedules    120..135 backups
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import msgspec
 from restate_node.types import metadata
 from restate_node.types.execution import rules, schedules
 from restate_node.types.messages import (
+    backups,
     checkpoints,
     comparisons,
     fabric,
@@ -135,6 +136,8 @@ METHODS: tuple[Method, ...] = (
     _row(111, schedules.ReadSchedules, schedules.ScheduleRecords, Swimlane.READ),
     _row(115, ingestion.IngestBatch, ingestion.Ingested, Swimlane.INGRESS),
     _row(116, ingestion.ReadLastRecords, ingestion.LastRecords, Swimlane.INGRESS),
+    _row(120, backups.GetBackupStatus, backups.BackupStatus, Swimlane.GENERAL),
+    _row(121, backups.CopyStore, backups.StoreCopied, Swimlane.GENERAL),
 )
 
 _BY_NUMBER = {method.number: method for method in METHODS}

@@ -23,6 +23,7 @@ from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
 
 CALL_WITHIN_S: Final = 20.0
+RETRY_PAUSE_S: Final = 0.05
 COUNTED_WITHIN_S: Final = 60.0
 
 tally = restate.VirtualObject("Tally")
@@ -82,9 +83,13 @@ class CountingLoad:
             self.nodes,
         )
 
+    def stop_soon(self) -> None:
+        """Begin no further calls."""
+        self._ended.set()
+
     def stop(self) -> None:
         """Let each client finish its call."""
-        self._ended.set()
+        self.stop_soon()
         for thread in self._threads:
             thread.join(CALL_WITHIN_S * len(self.nodes))
             assert not thread.is_alive(), "a call got no answer"
@@ -103,6 +108,7 @@ class CountingLoad:
             key = f"{name}-{self.called[name]}"
             while post(f"{self.nodes[node].ingress}/Tally/{name}/add", 1, key) is None:
                 node = (node + 1) % len(self.nodes)
+                threading.Event().wait(RETRY_PAUSE_S)
             self.called[name] += 1
             node = (node + 1) % len(self.nodes)
 

@@ -34,13 +34,17 @@ DUE: Final = ("year", "scheduled")
 DEFINITION: Final = ("target", "body", "scope", "cron", "every", "time_zone", "jitter", "overlap")
 
 
+def unpack(name: str, directory: Path) -> None:
+    with tarfile.open(STORED / f"{name}.tar.gz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(directory)
+
+
 @contextmanager
 def started(name: str, tmp_path: Path, *keys: str, without: str = "") -> Iterator[NodeProcess]:
     """A node of this release on a copy of the directory."""
     clean_environment()
-    with tarfile.open(STORED / f"{name}.tar.gz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-        archive.extractall(tmp_path)
+    unpack(name, tmp_path)
     if without:
         shutil.rmtree(tmp_path / without)
     node = NodeProcess(tmp_path, "n1", [*keys, "default-num-partitions = 4"])
@@ -105,24 +109,24 @@ def test_everything_of_format_2_is_there(tmp_path: Path, name: str, without: str
         f'worker.snapshots.destination = "{(tmp_path / "snapshots").as_uri()}"',
     )
     with started(name, tmp_path, *keys, without=without) as node:
-        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
-        rows = query(node, "SELECT id, status FROM sys_invocation")
-        status = {row["id"]: row["status"] for row in rows}
-        assert status.keys() >= set(expected["invocations"])
-        assert {status[one] for one in expected["completed"]} == {"completed"}
-        assert {name: status[expected[name]] for name in WAITING} == WAITING
-        assert {status[one] for one in (*expected["narrow"][1:], *expected["halted"])} == {
-            "pending"
-        }
-        rules = {row["pattern"]: row for row in query(node, "SELECT * FROM sys_rules")}
-        assert all(rule.items() <= rules[rule["pattern"]].items() for rule in expected["rules"])
-        for schedule in expected["schedules"]:
-            found = json.loads(http(f"{node.admin}/schedules/{schedule['name']}")[1])
-            assert [found.get(key) for key in DEFINITION] == [
-                schedule.get(key) for key in DEFINITION
-            ]
-        scoped = query(node, "SELECT value_utf8 FROM state WHERE service_key = 'same'")
-        assert {'"in None"', '"in acme"', '"in other"'} <= {row["value_utf8"] for row in scoped}
-        code, large = http(f"{node.ingress}/restate/invocation/Work/large/pieces/attach")
-        parts = (f"result {number:07}".ljust(8192, ".") for number in range(256))
-        assert (code, json.loads(large)) == (200, "".join(parts))
+        check_format_2(node, json.loads((tmp_path / "expected.json").read_text("utf-8")))
+
+
+def check_format_2(node: NodeProcess, expected: dict[str, Any]) -> None:
+    """The node has everything that the directories of format 2 had."""
+    rows = query(node, "SELECT id, status FROM sys_invocation")
+    status = {row["id"]: row["status"] for row in rows}
+    assert status.keys() >= set(expected["invocations"])
+    assert {status[one] for one in expected["completed"]} == {"completed"}
+    assert {name: status[expected[name]] for name in WAITING} == WAITING
+    assert {status[one] for one in (*expected["narrow"][1:], *expected["halted"])} == {"pending"}
+    rules = {row["pattern"]: row for row in query(node, "SELECT * FROM sys_rules")}
+    assert all(rule.items() <= rules[rule["pattern"]].items() for rule in expected["rules"])
+    for schedule in expected["schedules"]:
+        found = json.loads(http(f"{node.admin}/schedules/{schedule['name']}")[1])
+        assert [found.get(key) for key in DEFINITION] == [schedule.get(key) for key in DEFINITION]
+    scoped = query(node, "SELECT value_utf8 FROM state WHERE service_key = 'same'")
+    assert {'"in None"', '"in acme"', '"in other"'} <= {row["value_utf8"] for row in scoped}
+    code, large = http(f"{node.ingress}/restate/invocation/Work/large/pieces/attach")
+    parts = (f"result {number:07}".ljust(8192, ".") for number in range(256))
+    assert (code, json.loads(large)) == (200, "".join(parts))

@@ -64,6 +64,7 @@ OWNERS = {
     "hypercorn": (),
     "jh2": ("runtime/real",),
     "jwt": ("runtime/real",),
+    "obstore": ("runtime/real",),
     "opentelemetry": ("runtime/real",),
     "prometheus_client": ("runtime/real", "node"),
     "pyarrow": ("roles/admin/sql", "ctl"),
@@ -74,7 +75,7 @@ OWNERS = {
     "starlette": ("runtime/real", "roles/admin"),
     "typer": ("ctl",),
     "uvloop": ("runtime/real",),
-    "zstandard": ("runtime/real",),
+    "zstandard": ("runtime/real", "wire"),
 }
 """Which directories may import what reaches out of the process or belongs to one program."""
 

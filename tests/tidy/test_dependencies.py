@@ -13,7 +13,9 @@ from tests.tidy.sources import PACKAGE, ROOT, imported, of_package
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 EXTRAS = PROJECT["optional-dependencies"]
-NEEDED = [Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"]]
+NEEDED = [
+    Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["kafka"] + EXTRAS["clouds"]
+]
 LOCKED = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
 OF_THE_USER = {"pytest"}
 """Only pytest loads the plugin."""

@@ -6,6 +6,7 @@ import ast
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
+from inspect import get_annotations
 from typing import Annotated, Any
 
 from restate_node.types.options.node import NodeOptions
@@ -26,7 +27,8 @@ def fields_of(options: Any, path: str = "") -> Iterator[tuple[str, tuple[str, st
     """Dotted key, and class and field, of everything below `options`, tables included."""
     for entry in entries(type(options)):
         key = path + entry.key
-        yield key, (type(options).__name__, entry.name)
+        *_, owner = (one for one in type(options).__mro__ if entry.name in get_annotations(one))
+        yield key, (owner.__name__, entry.name)
         if isinstance(entry.about, Table):
             between = "-" if entry.about.prefix else "."
             yield from fields_of(getattr(options, entry.name), key + between)

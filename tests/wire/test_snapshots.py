@@ -239,7 +239,9 @@ def test_destinations(text: str, destination: SnapshotDestination) -> None:
     assert parse_destination(text) == destination
 
 
-@pytest.mark.parametrize("text", ["", "s3://", "s3:///x", "file://x", "file:///", "gs://b", "b"])
+@pytest.mark.parametrize(
+    "text", ["", "s3://", "s3:///x", "file://x", "file:///", "ftp://b", "b", "s3://b/x/../y"]
+)
 def test_bad_destinations(text: str) -> None:
     """Goal: the message names the option. How: destinations of neither supported kind."""
     with pytest.raises(ValueError, match=r"worker\.snapshots\.destination"):

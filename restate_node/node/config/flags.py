@@ -26,6 +26,8 @@ OVERRIDES = (
     "location",
     "force-node-id",
     "auto-provision",
+    "restore-from",
+    "restore-to-time",
     "base-dir",
     "listen-mode",
     "use-random-ports",

@@ -7,7 +7,7 @@ methods in the table that `protos/generate.py` writes: `find_tail` serves `FindT
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
@@ -46,6 +46,7 @@ from restate_node.roles.metadata_server.control_plane import (
     MetadataServerHandlers,
 )
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
+from restate_node.roles.worker.backup.control_plane import BackupSvc, reported
 from restate_node.roles.worker.comparison.control_plane import IntegritySvc
 from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
 from restate_node.runtime.asgi import AsgiApplication
@@ -65,10 +66,13 @@ from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
 from restate_node.runtime.real.rocksdb.store import RocksStore
 from restate_node.types.decision_events import DecisionEvent
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
+from restate_node.types.messages.backups import RestoreOrder
 from restate_node.types.messages.grpc_methods import StreamMethod
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
+from restate_node.wire.pb.backup_pb2 import Report, RestoreRequest
+from restate_node.wire.pb.methods import BackupSvc as BackupMethods
 from restate_node.wire.pb.methods import (
     ClusterCtrlSvc,
     MetadataProxySvc,
@@ -84,6 +88,7 @@ Handlers = TypeVar("Handlers")
 
 LONG_TIMEOUT_MS: Final = 60 * 60 * 1000
 """The maximum of `restatectl --request-timeout`. The client decides how long it waits."""
+BACKUP_TIMEOUT_MS: Final = 7 * 24 * 60 * 60 * 1000
 TIMEOUTS_MS: Final[Mapping[object, int]] = {
     NodeCtlSvc.TriggerCompaction: 30 * 60 * 1000,
     ClusterCtrlSvc.CreatePartitionSnapshot: LONG_TIMEOUT_MS,
@@ -94,6 +99,10 @@ TIMEOUTS_MS: Final[Mapping[object, int]] = {
     OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
     IntegrityMethods.VerifyPartition: 24 * 60 * 60 * 1000,
     IntegrityMethods.RebuildReplica: 24 * 60 * 60 * 1000,
+    BackupMethods.ListBackup: LONG_TIMEOUT_MS,
+    BackupMethods.CreateBackup: BACKUP_TIMEOUT_MS,
+    BackupMethods.VerifyBackup: BACKUP_TIMEOUT_MS,
+    BackupMethods.ExpireBackup: BACKUP_TIMEOUT_MS,
 }
 
 
@@ -140,7 +149,9 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     rows += _serve(MetadataProxySvc, MetadataProxyHandlers(node.client))
     rows += _serve(OperatorSvc, _operator(node))
     rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
+    rows.append(StreamHandler(BackupMethods.Restore, partial(_restore, node), BACKUP_TIMEOUT_MS))
     if node.has_role(Role.WORKER):
+        rows += _late(BackupMethods, BackupSvc, lambda: _backup(node))
         rows += _late(OperatorSvc, SnapshotsSvc, lambda: _snapshots(node))
         rows += _late(IntegrityMethods, IntegritySvc, lambda: _integrity(node))
     if node.has_role(Role.LOG_SERVER):
@@ -285,6 +296,24 @@ def _snapshots(node: Node) -> SnapshotsSvc:
     worker = _running(node).worker
     assert worker is not None, "only a worker serves this"
     return SnapshotsSvc(worker.snapshots, node.tasks)
+
+
+def _backup(node: Node) -> BackupSvc:
+    worker = _running(node).worker
+    if worker is None or worker.backup is None:
+        raise GrpcError(StatusCode.ABORTED, "no backup is configured: set backup.destination")
+    return BackupSvc(worker.backup)
+
+
+def _restore(node: Node, request: RestoreRequest) -> AsyncIterator[Report]:
+    order = RestoreOrder(
+        request.source,
+        request.to_ms if request.HasField("to_ms") else None,
+        request.num_partitions if request.HasField("num_partitions") else None,
+        request.replication or None,
+        request.dry_run,
+    )
+    return reported(node.tasks, partial(node.restorer.restore, order))
 
 
 def _integrity(node: Node) -> IntegritySvc:

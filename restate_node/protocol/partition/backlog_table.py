@@ -26,6 +26,7 @@ from restate_node.types.execution.invocations import Invocation
 
 BACKLOG: Final = b"bp"
 CHUNK: Final = b"bc"
+_NUMBER_BYTES: Final = 8
 
 Row = TypeVar("Row")
 
@@ -76,12 +77,17 @@ def pop(tables: TableReader, producer: bytes) -> tuple[list[Invocation], list[Mu
     return calls, [Mutation(key, None), _write(producer, new)]
 
 
+def decode_chunk(key: bytes, row: bytes) -> tuple[bytes, list[Invocation]]:
+    """The producer and the calls in the row of a chunk. Raises CorruptTable."""
+    return key[len(CHUNK) : -_NUMBER_BYTES], _decode(row, list[Invocation])
+
+
 def _write(producer: bytes, backlog: Backlog) -> Mutation:
     return Mutation(BACKLOG + producer, msgspec.msgpack.encode(backlog) if backlog.calls else None)
 
 
 def _chunk_key(producer: bytes, number: int) -> bytes:
-    return CHUNK + producer + number.to_bytes(8)
+    return CHUNK + producer + number.to_bytes(_NUMBER_BYTES)
 
 
 def _decode(row: bytes, kind: type[Row]) -> Row:

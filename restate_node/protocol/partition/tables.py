@@ -158,6 +158,24 @@ def write_highest(partition: PartitionId, producer: Producer, number: Number) ->
     return Mutation(key, _U64.pack(number[1]))
 
 
+def senders(tables: TableReader, partition: PartitionId) -> Iterator[tuple[PartitionId, int]]:
+    """The other partitions that have sent messages, each with its highest number."""
+    for sender, number in _highest_numbers(tables, partition, _PARTITION):
+        yield PartitionId(int.from_bytes(sender)), number
+
+
+def producers(tables: TableReader, partition: PartitionId) -> Iterator[tuple[bytes, int]]:
+    """The ingresses and producers that have written records, each with its highest number."""
+    return _highest_numbers(tables, partition, _INGRESS)
+
+
+def _highest_numbers(
+    tables: TableReader, partition: PartitionId, kind: bytes
+) -> Iterator[tuple[bytes, int]]:
+    prefix = DEDUP + _U64.pack(partition) + kind
+    return ((key[len(prefix) :], int.from_bytes(row)) for key, row in rows_of(tables, prefix))
+
+
 @lru_cache(maxsize=_KEYS_MAX)
 def _dedup_key(partition: PartitionId, producer: Producer) -> bytes:
     prefix = DEDUP + _U64.pack(partition)
@@ -250,6 +268,12 @@ def read_comparison(tables: TableReader, partition: PartitionId) -> LastComparis
 def write_comparison(partition: PartitionId, comparison: LastComparison) -> Mutation:
     """Remember a result."""
     return Mutation(_machine_key(partition, _COMPARISON), _encoder.encode(comparison))
+
+
+def without_former_cluster(partition: PartitionId) -> list[Mutation]:
+    """Delete the rows about leaders, replicas and the log. A restored cluster has its own."""
+    keys = [_machine_key(partition, variable) for variable in (_LEADER, _DURABILITY, _COMPARISON)]
+    return [Mutation(key, None) for key in (_dedup_key(partition, SELF), *keys)]
 
 
 def read_format(tables: TableReader, partition: PartitionId) -> int:

@@ -6,7 +6,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
@@ -30,6 +30,7 @@ from restate_node.types.ids import (
     PartitionId,
     PlainNodeId,
 )
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import NodeState
 from restate_node.types.options.worker import WorkerOptions
@@ -60,6 +61,22 @@ class Neighbours:
     workers: Callable[[], int]
     """The number of workers, including this one."""
     log_replication: Callable[[], ReplicationProperty] = lambda: ReplicationProperty.of_nodes(1)
+
+
+class BackupGuard(Protocol):
+    """What keeps leaders from trimming records that the backup still needs."""
+
+    def uploaded(self, partition: PartitionId) -> Lsn:
+        """The backup has the records up to here."""
+        ...
+
+    def trim_wait_ms(self) -> int:
+        """How long a trim may wait for the upload."""
+        ...
+
+    async def upload_now(self) -> None:
+        """Upload what is committed, or give up after a few seconds."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ import structlog
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
-from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.context import BackupGuard, WorkerContext
 from restate_node.roles.worker.leader.log_trimmer import LedPartition, LogTrimmer
 from restate_node.roles.worker.leader.requests import HANDLERS
 from restate_node.roles.worker.leader.rule_feed import poll
@@ -114,9 +114,11 @@ class PartitionManager:
         self._orders: dict[PartitionId, ProcessorOrder] = {}
         self._running: dict[PartitionId, Running] = {}
         self._reading = asyncio.Lock()
+        self._backup: BackupGuard | None = None
 
-    def start(self) -> None:
+    def start(self, backup: BackupGuard | None = None) -> None:
         """Serve requests from now on, and tell the cluster that this worker is active."""
+        self._backup = backup
         self._router.on(ControlProcessors, self._on_control)
         self._router.on(GetNodeState, self._on_get_node_state)
         self._router.serve(CreateSnapshot, self._serve_create_snapshot)
@@ -138,7 +140,7 @@ class PartitionManager:
         tasks.spawn(TaskKind.WORKER, "rule book of the worker", poll(self._context.rules))
         tasks.spawn(TaskKind.BACKGROUND, "hash process", self._context.hasher.run())
         if self._context.neighbours is not None:
-            trimmer = LogTrimmer(self._context, self._context.neighbours, self._led)
+            trimmer = LogTrimmer(self._context, self._context.neighbours, self._led, backup)
             tasks.spawn(TaskKind.WORKER, "log trimmer", trimmer.run())
 
     # ------------------------------------------------------------ for others on this node
@@ -213,7 +215,13 @@ class PartitionManager:
             raise RpcFailure(RpcCode.CONNECTION_LOST, str(error)) from None
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
-        return await self.processor(request.partition).create_snapshot(request)
+        created = await self.processor(request.partition).create_snapshot(request)
+        if (
+            self._backup is not None
+            and self._backup.uploaded(request.partition) < created.min_applied_lsn
+        ):
+            await self._backup.upload_now()  # The operator may trim the log next.
+        return created
 
     def _offered_store(self, request: OpenCheckpoint) -> PartitionStore:
         return self.processor(request.partition).sound_store(is_chosen=request.is_chosen)

@@ -9,6 +9,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.admin import AdminOptions
 from restate_node.types.options.auth import AuthOptions
+from restate_node.types.options.backup import BackupOptions
 from restate_node.types.options.bifrost import BifrostOptions
 from restate_node.types.options.choices import AuthMode, ListenMode, LogFormat, TlsMode
 from restate_node.types.options.gossip import GossipOptions
@@ -74,6 +75,13 @@ class NodeOptions:
     auto_provision: Annotated[
         bool, flag("Provision a new cluster if there is none. Of several nodes, one does it.")
     ] = True
+    restore_from: Annotated[
+        str | None,
+        text("Provision the cluster from the backup at this URL. Ignored once there is a cluster."),
+    ] = None
+    restore_to_time: Annotated[
+        str | None, text("The time that restore-from restores, in ISO 8601. Unset: the newest.")
+    ] = None
     base_dir: Annotated[str, text("Directory for everything that this node stores.")] = (
         "restate-data"
     )
@@ -162,6 +170,9 @@ class NodeOptions:
     )
     worker: Annotated[WorkerOptions, table("Partition processors.")] = field(
         default_factory=WorkerOptions
+    )
+    backup: Annotated[BackupOptions, table("The continuous backup of the cluster.")] = field(
+        default_factory=BackupOptions
     )
     admin: Annotated[AdminOptions, table("The admin API and the cluster controller.")] = field(
         default_factory=AdminOptions

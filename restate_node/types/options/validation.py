@@ -10,19 +10,23 @@ from __future__ import annotations
 import re
 from ipaddress import ip_network
 
+from restate_node.types.moments import parse_moment_ms
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import out_of_bounds, walk
+from restate_node.types.snapshots import parse_destination
 
 SECRET_CHARACTERS_MIN = 16
+_ANY_TIME_MS = 1 << 41
 
 
 def validate(options: NodeOptions) -> list[str]:
     """One line for each violated bound or relation. Empty if the options are valid."""
     found = [out_of_bounds(key, about, value) for key, about, value in walk(options)]
     bounds = [problem for problem in found if problem]
-    return bounds + _relations(options) + _tls(options) + _auth(options) + _networks(options)
+    checks = (_relations, _texts, _tls, _auth, _networks)
+    return bounds + [problem for check in checks for problem in check(options)]
 
 
 def _relations(options: NodeOptions) -> list[str]:
@@ -31,7 +35,6 @@ def _relations(options: NodeOptions) -> list[str]:
 
 def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
     raft, bifrost = options.metadata_server, options.bifrost
-    snapshots = options.worker.snapshots
     return [
         (bool(options.roles), "roles = []: name at least one role"),
         (
@@ -53,12 +56,32 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
             f"networking.message-size-limit = {options.networking.message_size_limit_bytes}",
         ),
         (
-            snapshots.destination is None
-            or snapshots.destination.startswith(("s3://", "file:///")),
-            f"worker.snapshots.destination = {snapshots.destination!r}: "
-            "write s3://bucket/prefix or file:///directory",
+            options.restore_from is not None or options.restore_to_time is None,
+            "restore-to-time: also set restore-from",
         ),
     ]
+
+
+def _texts(options: NodeOptions) -> list[str]:
+    """Check the options whose text is parsed only when it is used."""
+    destinations = {
+        "worker.snapshots.destination": options.worker.snapshots.destination,
+        "backup.destination": options.backup.destination,
+        "restore-from": options.restore_from,
+    }
+    problems: list[str] = []
+    for key, text in destinations.items():
+        try:
+            if text is not None:
+                parse_destination(text, key)
+        except ValueError as error:
+            problems.append(str(error))
+    try:
+        if options.restore_to_time is not None:
+            parse_moment_ms(options.restore_to_time, _ANY_TIME_MS)
+    except ValueError as error:
+        problems.append(f"restore-to-time = {error}")
+    return problems
 
 
 def _tls(options: NodeOptions) -> list[str]:

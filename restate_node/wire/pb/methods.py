@@ -8,6 +8,7 @@ from google.protobuf import empty_pb2
 
 from restate_node.types.messages.grpc_methods import StreamMethod, UnaryMethod
 from restate_node.wire.pb import (
+    backup_pb2,
     cluster_ctrl_pb2,
     integrity_pb2,
     log_server_pb2,
@@ -17,6 +18,41 @@ from restate_node.wire.pb import (
     operator_pb2,
     schedules_pb2,
 )
+
+
+class BackupSvc:
+    """`restate_node.backup.BackupSvc`."""
+
+    ListBackup: Final = StreamMethod(
+        "restate_node.backup.BackupSvc",
+        "ListBackup",
+        backup_pb2.BackupRequest,
+        backup_pb2.Report,
+    )
+    VerifyBackup: Final = StreamMethod(
+        "restate_node.backup.BackupSvc",
+        "VerifyBackup",
+        backup_pb2.BackupRequest,
+        backup_pb2.Report,
+    )
+    CreateBackup: Final = StreamMethod(
+        "restate_node.backup.BackupSvc",
+        "CreateBackup",
+        backup_pb2.BackupRequest,
+        backup_pb2.Report,
+    )
+    ExpireBackup: Final = StreamMethod(
+        "restate_node.backup.BackupSvc",
+        "ExpireBackup",
+        backup_pb2.ExpireRequest,
+        backup_pb2.Report,
+    )
+    Restore: Final = StreamMethod(
+        "restate_node.backup.BackupSvc",
+        "Restore",
+        backup_pb2.RestoreRequest,
+        backup_pb2.Report,
+    )
 
 
 class ClusterCtrlSvc:

@@ -9,17 +9,20 @@ from __future__ import annotations
 import asyncio
 import random
 import shutil
-from collections.abc import AsyncIterator, Callable
+import uuid
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from restate_node.runtime.ports import Clock, Disk, FrameLimits, ObjectStore, Transport
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
+from restate_node.runtime.real.objects.clouds import open_cloud
 from restate_node.runtime.real.objects.file import FileObjects
 from restate_node.runtime.real.objects.s3 import S3Objects
 from restate_node.runtime.real.sockets.certificates import Certificates
@@ -32,7 +35,8 @@ from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.objects import ObjectOptions, SimBucket
 from restate_node.types.options.tls import TlsOptions
 from tests.runtime.authority import Authority
-from tests.runtime.contracts.s3_service import create_bucket, s3_service
+from tests.runtime.contracts.cloud_services import azurite, create_container, google_service
+from tests.runtime.contracts.s3_service import OPTIONS, create_bucket, s3_service
 
 ZEROS = 5000
 """Smaller than the data that a test writes after its last sync."""
@@ -197,6 +201,32 @@ async def s3_bucket(directory: Path) -> AsyncIterator[Bucket]:
             await others.close()
 
 
+def cloud_bucket(scheme: str, name: str, config: dict[str, Any]) -> Bucket:
+    plain = {"allow_http": True}
+    return Bucket(
+        *(open_cloud(scheme, name, OPTIONS, client_options=plain, **config) for _ in "ab")
+    )
+
+
+@asynccontextmanager
+async def google_bucket(directory: Path) -> AsyncIterator[Bucket]:
+    with google_service("contract") as config:
+        yield cloud_bucket("gs", "contract", config)
+
+
+@pytest.fixture(scope="session")
+def azure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    with azurite(tmp_path_factory.mktemp("azurite")) as config:
+        yield config
+
+
+@asynccontextmanager
+async def azure_bucket(config: dict[str, Any]) -> AsyncIterator[Bucket]:
+    name = f"contract-{uuid.uuid4().hex}"
+    await asyncio.to_thread(create_container, name, config)
+    yield cloud_bucket("az", name, config)
+
+
 @asynccontextmanager
 async def simulated_bucket(directory: Path) -> AsyncIterator[Bucket]:
     bucket = SimBucket(random.Random(1), ObjectOptions(request_seconds_mean=0.0001))
@@ -237,11 +267,14 @@ async def machine(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         *BUCKETS,
         # The service starts slowly: half a second per test.
         pytest.param(s3_bucket, marks=pytest.mark.slow),
+        pytest.param(google_bucket, marks=pytest.mark.slow),
+        pytest.param(azure_bucket, marks=pytest.mark.slow),
     ],
     ids=lambda opened: opened.__name__,
 )
 async def bucket(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Bucket]:
-    async with request.param(tmp_path) as opened:
+    where = request.getfixturevalue("azure") if request.param is azure_bucket else tmp_path
+    async with request.param(where) as opened:
         yield opened
 
 

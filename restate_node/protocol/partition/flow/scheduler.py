@@ -57,7 +57,7 @@ STEPS_MAX: Final = 32
 TICK_MS: Final = SLACK_MS // 2
 """The shortest time between two timers of a counter. Higher rates start several at once."""
 
-_ROOT_ID: Final = RawInvocationId(bytes(RAW_ID_BYTES))
+ROOT_ID: Final = RawInvocationId(bytes(RAW_ID_BYTES))
 _TIMER_NUMBERS: Final = 1 << 32
 
 
@@ -132,7 +132,7 @@ class Scheduler:
     def timer_fired(self, timer: Timer) -> None:
         """Continue with a counter that has a token again, or with the work that was left."""
         self._is_timer = True
-        if timer.invocation != _ROOT_ID:
+        if timer.invocation != ROOT_ID:
             counter = self._tree.get(Counter, COUNTER + timer.invocation)
             counter.timer_ms = None
             self._update(self._tree.counters(counter))
@@ -156,7 +156,7 @@ class Scheduler:
                 admitted.append(ticket.id)
         if not root.has_timer and (root.first or root.review_from):
             root.has_timer, root.timer_number = True, (root.timer_number + 1) % _TIMER_NUMBERS
-            self._set_timer(Timer(self._now_ms, TimerKind.ADMIT, _ROOT_ID, root.timer_number))
+            self._set_timer(Timer(self._now_ms, TimerKind.ADMIT, ROOT_ID, root.timer_number))
         self._rows.put(self._tree.mutations())
         return admitted
 

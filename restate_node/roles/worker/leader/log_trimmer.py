@@ -11,6 +11,8 @@ another one, the log is not trimmed, so that it can catch up afterwards.
 Nor is it while its replicas differ: it may be needed to find out which one is right. If the mode
 needs snapshots and there is no repository, nothing is trimmed; a warning says why.
 
+With a backup, a point also waits for the upload of its records, for a limited time.
+
 Drives `protocol.log.durability`; `run` is one task per worker. It writes nothing while nothing is
 new.
 """
@@ -31,7 +33,7 @@ from restate_node.protocol.log.durability import (
     is_worth_proposing,
     mode_of,
 )
-from restate_node.roles.worker.context import Neighbours, WorkerContext
+from restate_node.roles.worker.context import BackupGuard, Neighbours, WorkerContext
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
@@ -74,12 +76,17 @@ class LogTrimmer:
     """Trims the logs for one worker."""
 
     def __init__(
-        self, context: WorkerContext, neighbours: Neighbours, led: Callable[[], Led]
+        self,
+        context: WorkerContext,
+        neighbours: Neighbours,
+        led: Callable[[], Led],
+        backup: BackupGuard | None = None,
     ) -> None:
         """`led` returns the partitions that this node leads now, each with its replica sets."""
         self._context = context
         self._neighbours = neighbours
         self._led = led
+        self._backup = backup
         self._warned: set[str] = set()
 
     async def run(self) -> None:
@@ -168,10 +175,20 @@ class LogTrimmer:
             return {}
         return {status.partition: status for status in state.processors}
 
+    def _due_point(self, led: LedPartition, at_most: Lsn) -> Lsn | None:
+        now_ms, delay_ms = (
+            self._context.clock.unix_ms(),
+            self._context.options.trim_delay_interval_ms,
+        )
+        if self._backup is None:
+            return led.trims.due(now_ms, delay_ms, at_most)
+        uploaded = led.trims.due(
+            now_ms, delay_ms, min(at_most, self._backup.uploaded(led.partition.id))
+        )
+        return led.trims.due(now_ms, delay_ms + self._backup.trim_wait_ms(), at_most) or uploaded
+
     async def _trim(self, led: LedPartition, at_most: Lsn) -> None:
-        delay_ms = self._context.options.trim_delay_interval_ms
-        point = led.trims.due(self._context.clock.unix_ms(), delay_ms, at_most)
-        if point is None:
+        if (point := self._due_point(led, at_most)) is None:
             return
         log = led.partition.log_id
         try:

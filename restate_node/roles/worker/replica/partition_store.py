@@ -108,9 +108,9 @@ class PartitionStore:
         self._index_is_unflushed = False
 
     @staticmethod
-    async def open(disk: Disk, partition: PartitionId) -> PartitionStore:
+    async def open(disk: Disk, partition: PartitionId, path: str | None = None) -> PartitionStore:
         """Open or create; blocks for a few fsyncs. Raises StoreError, CorruptTable, NewerFormat."""
-        store = disk.open_store(store_path(partition), STORE_OPTIONS)
+        store = disk.open_store(path or store_path(partition), STORE_OPTIONS)
         try:
             return PartitionStore(partition, store)
         except BaseException:

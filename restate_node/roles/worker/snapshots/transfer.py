@@ -10,7 +10,7 @@ again, because a proxy may have damaged it. If it stays so, the repository is da
 
 Up to `TRANSFERS_MAX` files are under way at a time: small ones cost a round trip each.
 
-Driven by `roles.worker.snapshots.repository`.
+Driven by `roles.worker.snapshots.repository`, and by `roles.worker.backup.archive`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from restate_node.runtime.ports import (
     Write,
 )
 from restate_node.runtime.tasks import task_group
-from restate_node.types.snapshots import SnapshotFile
+from restate_node.types.snapshots import METADATA_FILE, SnapshotFile
 
 TRANSFERS_MAX: Final = 8
 READ_ATTEMPTS_MAX: Final = 3
@@ -112,7 +112,7 @@ async def send_files(
             await objects.upload(f"{directory}/{file.name}", pieces)
         sent[file.name] = SnapshotFile(file.name, digest.size_bytes, digest.sha256)
 
-    await _side_by_side(files, send)
+    await side_by_side(files, send)
     return tuple(sent[file.name] for file in files)
 
 
@@ -123,21 +123,23 @@ async def fetch_files(
     target: SnapshotTarget,
     *,
     to_the_end: bool = False,
+    manifest: str = METADATA_FILE,
 ) -> tuple[str, ...]:
     """Download every file; returns what is wrong with them, nothing when all are good.
 
-    Stops early when one is bad, unless `to_the_end`. Raises the port's errors and the target's.
+    Stops early when one is bad, unless `to_the_end`. Problems name the `manifest`. Raises the
+    port's errors and the target's.
     """
     problems: list[str] = []
 
     async def fetch(file: SnapshotFile) -> None:
         if problems and not to_the_end:
             return
-        problem = await _fetch(objects, f"{directory}/{file.name}", file, target)
+        problem = await _fetch(objects, f"{directory}/{file.name}", file, target, manifest)
         if problem is not None:
             problems.append(f"{file.name} {problem}")
 
-    await _side_by_side(files, fetch)
+    await side_by_side(files, fetch)
     return tuple(sorted(problems))
 
 
@@ -185,11 +187,11 @@ def _outgoing(pieces: Pieces, file: SourceFile, digest: ContentDigest) -> Pieces
 
 
 async def _fetch(
-    objects: ObjectStore, key: str, file: SnapshotFile, target: SnapshotTarget
+    objects: ObjectStore, key: str, file: SnapshotFile, target: SnapshotTarget, manifest: str
 ) -> str | None:
     """Download a file, with retries. Returns the problem, or None once it is in the target."""
     if file.sha256 is None:
-        return "has no SHA-256 in metadata.json: it was written by another software"
+        return f"has no SHA-256 in {manifest}: it was written by another software"
     problem: str | None = None
     for attempt in range(1, READ_ATTEMPTS_MAX + 1):
         digest = ContentDigest()
@@ -201,7 +203,7 @@ async def _fetch(
             if attempt == READ_ATTEMPTS_MAX:
                 raise
             continue
-        problem = _difference(file, digest)
+        problem = _difference(file, digest, manifest)
         if problem is None:
             return None
     return problem
@@ -229,17 +231,19 @@ async def _receive(
         await target.write(file.name, fill)
 
 
-def _difference(file: SnapshotFile, digest: ContentDigest) -> str | None:
+def _difference(file: SnapshotFile, digest: ContentDigest, manifest: str) -> str | None:
     if digest.size_bytes > file.size_bytes:
-        return f"has more than the {file.size_bytes} bytes of metadata.json"
+        return f"has more than the {file.size_bytes} bytes of {manifest}"
     if digest.size_bytes < file.size_bytes:
         return f"has {digest.size_bytes} of {file.size_bytes} bytes"
     if digest.sha256 != file.sha256:
-        return "has another SHA-256 than in metadata.json"
+        return f"has another SHA-256 than in {manifest}"
     return None
 
 
-async def _side_by_side(items: Sequence[Item], work: Callable[[Item], Awaitable[None]]) -> None:
+async def side_by_side(
+    items: Sequence[Item], work: Callable[[Item], Awaitable[None]], at_once_max: int = TRANSFERS_MAX
+) -> None:
     """Work on all items, some at a time; the first failure ends all and is raised as it is."""
     remaining = iter(items)
 
@@ -249,7 +253,7 @@ async def _side_by_side(items: Sequence[Item], work: Callable[[Item], Awaitable[
 
     try:
         async with task_group() as group:
-            for _ in range(min(TRANSFERS_MAX, len(items))):
+            for _ in range(min(at_once_max, len(items))):
                 group.create_task(worker())
     except BaseExceptionGroup as failures:
         raise failures.exceptions[0] from None

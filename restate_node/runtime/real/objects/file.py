@@ -34,6 +34,7 @@ import uuid
 from collections.abc import AsyncGenerator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -58,7 +59,9 @@ from restate_node.runtime.real.threads import finish_in_thread
 if TYPE_CHECKING:
     from collections.abc import Generator
 
+from restate_node.types.options.snapshots import SnapshotOptions
 
+PAGE_OBJECTS_MAX: Final = 1_000
 LOCK_FILE: Final = ".lock"
 UPLOADS: Final = ".uploads"
 PIECE_BYTES: Final = 2 * 1024 * 1024
@@ -101,7 +104,7 @@ class _OpenFile:
         assert self._descriptor is not None
         buffer = self._buffer
         for _ in range(PIECES_PER_TURN):
-            with _mapped_errors("read a file of the snapshot repository"):
+            with _mapped_errors("read a file of the object store"):
                 size_bytes = os.readv(self._descriptor, (buffer,))
             if not size_bytes:
                 return False
@@ -115,13 +118,13 @@ class _OpenFile:
             piece = next(pieces, None)
             if piece is None:
                 return False
-            with _mapped_errors("write a file of the snapshot repository"):
+            with _mapped_errors("write a file of the object store"):
                 write_piece(self._descriptor, piece)
         return True
 
     def sync(self) -> None:
         assert self._descriptor is not None
-        with _mapped_errors("write a file of the snapshot repository"):
+        with _mapped_errors("write a file of the object store"):
             os.fsync(self._descriptor)
 
     def close(self) -> None:
@@ -141,7 +144,9 @@ class _OpenFile:
 class FileObjects:
     """The objects below one directory."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, table: str = SnapshotOptions.TABLE) -> None:
+        """Errors name that table of the options."""
+        self._table = table
         self._root = directory.absolute()
         self._threads = ThreadPoolExecutor(THREADS_MAX, "file-objects")
         self._transfers = asyncio.Semaphore(TRANSFERS_MAX)
@@ -186,8 +191,11 @@ class FileObjects:
 
     async def list_objects(self, prefix: str) -> AsyncGenerator[ListedObject]:
         """The objects whose keys have this prefix, in ascending order."""
-        for listed in await self._run(lambda: self._list(prefix)):
-            yield listed
+        keys = await self._run(lambda: self._keys(prefix))
+        for first in range(0, len(keys), PAGE_OBJECTS_MAX):
+            page = keys[first : first + PAGE_OBJECTS_MAX]
+            for listed in await self._run(partial(self._with_sizes, page)):
+                yield listed
 
     async def close(self) -> None:
         """Complete the work of the threads, and end them. Idempotent."""
@@ -245,8 +253,8 @@ class FileObjects:
     def _check_root(self) -> None:
         if not self._root.is_dir():
             raise ObjectStoreDenied(
-                f"snapshot repository {self._root} is not a directory: create or mount it, or "
-                "change worker.snapshots.destination"
+                f"{self._root} is not a directory: create or mount it, or change "
+                f"{self._table}.destination"
             )
 
     def _open(self, local: Path, key: str) -> int:
@@ -338,7 +346,7 @@ class FileObjects:
             except OSError:
                 return
 
-    def _list(self, prefix: str) -> list[ListedObject]:
+    def _keys(self, prefix: str) -> list[str]:
         with _mapped_errors(f"list {self._root}"):
             self._check_root()
             # Only the directory that the prefix names: other partitions may hold many files.
@@ -346,19 +354,28 @@ class FileObjects:
             if ".." in prefix.split("/") or not start.is_dir():
                 return []
             self._check_inside(start)
-            found = sorted(self._walk(start), key=lambda listed: listed.key)
-            return [listed for listed in found if listed.key.startswith(prefix)]
+            return sorted(key for key in self._walk(start) if key.startswith(prefix))
 
-    def _walk(self, start: Path) -> Generator[ListedObject]:
-        reserved = (self._root / UPLOADS, self._root / LOCK_FILE)
-        for directory, _, names in os.walk(start):
-            if Path(directory) == reserved[0]:
-                continue
-            for local in (Path(directory, name) for name in names):
+    def _walk(self, start: Path) -> Generator[str]:
+        """A directory may have a hundred thousand files, so this makes no path for each."""
+        for directory, _, names in os.walk(start, onerror=_raise_unless_gone):
+            above = "".join(f"{part}/" for part in Path(directory).relative_to(self._root).parts)
+            if above != f"{UPLOADS}/":
+                yield from (above + name for name in names if above or name != LOCK_FILE)
+
+    def _with_sizes(self, keys: list[str]) -> list[ListedObject]:
+        listed: list[ListedObject] = []
+        with _mapped_errors(f"list {self._root}"):
+            for key in keys:
                 with suppress(FileNotFoundError):
-                    if local not in reserved:
-                        key = local.relative_to(self._root).as_posix()
-                        yield ListedObject(key, local.stat().st_size)
+                    listed.append(ListedObject(key, (self._root / key).stat().st_size))
+        return listed
+
+
+def _raise_unless_gone(error: OSError) -> None:
+    """A directory that cannot be read must not pass for an empty one."""
+    if not isinstance(error, FileNotFoundError):
+        raise error
 
 
 def _etag(content: bytes) -> str:

@@ -5,7 +5,7 @@
     download                  one request; when it breaks off, the rest is asked for by range
 
 Transient failures are retried with backoff and jitter, as
-`worker.snapshots.object-store-retry-policy` says. A conditional put that is retried can meet its
+`object-store-retry-policy` says. A conditional put that is retried can meet its
 own first success: it then raises PreconditionFailed, and the caller reads what is there.
 
 Conditional puts keep nodes from overwriting each other's objects. A service that ignores the
@@ -54,7 +54,7 @@ from restate_node.runtime.real.objects.s3_client import Call, Client, S3Client
 from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.tasks import task_group
-from restate_node.types.options.snapshots import SnapshotOptions
+from restate_node.types.options.object_store import ObjectStoreOptions
 
 logger = structlog.get_logger(__name__)
 
@@ -80,16 +80,22 @@ class S3Objects:
     """The objects of one bucket."""
 
     def __init__(
-        self, bucket: str, options: SnapshotOptions, rng: Random, *, verify_conditions: bool = False
+        self,
+        bucket: str,
+        options: ObjectStoreOptions,
+        rng: Random,
+        *,
+        verify_conditions: bool = False,
     ) -> None:
         """Raises ValueError if the options contradict each other. Does not connect yet."""
         endpoint = options.aws_endpoint_url or ""
         if endpoint.startswith("http://") and not options.aws_allow_http:
             raise ValueError(
-                f"worker.snapshots.aws-endpoint-url = {endpoint!r}: set aws-allow-http = true, or "
+                f"{options.TABLE}.aws-endpoint-url = {endpoint!r}: set aws-allow-http = true, or "
                 "use https"
             )
         self._bucket = bucket
+        self._table = options.TABLE
         self._retry = options.object_store_retry_policy
         self._rng = rng
         self._client = S3Client(options)
@@ -333,7 +339,7 @@ class S3Objects:
                 async with asyncio.timeout(REQUEST_SECONDS_MAX):
                     return await self._client.run(call)
             except Exception as error:
-                failure: ObjectStoreError = mapped(error, doing)
+                failure: ObjectStoreError = mapped(error, doing, self._table)
                 if not isinstance(failure, ObjectStoreUnavailable) or attempt >= attempts_max:
                     raise failure from error
                 logger.debug("request failed; retrying", attempt=attempt, reason=str(failure))
@@ -445,7 +451,7 @@ def _field(answer: dict[str, Any], name: str) -> Any:
     """Read a field of a response. S3-like services and pages of proxies may omit it."""
     if name not in answer:
         raise ObjectStoreDenied(
-            f"the service answered without {name}: check that worker.snapshots.aws-endpoint-url "
+            f"the service answered without {name}: check that aws-endpoint-url "
             "leads to an S3 service"
         )
     return answer[name]

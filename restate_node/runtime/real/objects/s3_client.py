@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from restate_node.runtime.real.aws_session import client_config, open_session
 from restate_node.runtime.real.aws_thread import AwsThread
-from restate_node.types.options.snapshots import SnapshotOptions
+from restate_node.types.options.object_store import ObjectStoreOptions
 
 CONNECT_SECONDS_MAX: Final = 5
 SILENCE_SECONDS_MAX: Final = 30
@@ -33,7 +33,7 @@ Call: TypeAlias = Callable[[Client], Awaitable[Result]]
 class S3Client:
     """The client. Its thread starts with the first call."""
 
-    def __init__(self, options: SnapshotOptions) -> None:
+    def __init__(self, options: ObjectStoreOptions) -> None:
         self._options = options
         self._thread = AwsThread("s3")
         self._client: Client | None = None

@@ -18,6 +18,7 @@ from restate_node.runtime.ports import (
     ObjectStoreUnavailable,
     PreconditionFailed,
 )
+from restate_node.types.options.snapshots import SnapshotOptions
 
 _ABSENT = frozenset({"NoSuchKey", "404", "NotFound", "NoSuchUpload"})
 _AGAIN: Final = frozenset(
@@ -35,21 +36,21 @@ _AGAIN: Final = frozenset(
     }
 )
 _ADVICE: Final = {
-    "NoSuchBucket": "create the bucket, or correct worker.snapshots.destination",
+    "NoSuchBucket": "create the bucket, or correct {table}.destination",
     "AccessDenied": "let these credentials get, put, delete and list objects there",
-    "InvalidAccessKeyId": "correct aws-access-key-id in worker.snapshots",
-    "SignatureDoesNotMatch": "correct aws-secret-access-key in worker.snapshots",
-    "ExpiredToken": "renew aws-session-token in worker.snapshots",
-    "InvalidToken": "correct aws-session-token in worker.snapshots",
+    "InvalidAccessKeyId": "correct aws-access-key-id in {table}",
+    "SignatureDoesNotMatch": "correct aws-secret-access-key in {table}",
+    "ExpiredToken": "renew aws-session-token in {table}",
+    "InvalidToken": "correct aws-session-token in {table}",
     "RequestTimeTooSkewed": "set the clock of this machine",
     "NotImplemented": "use a service that supports this, conditional puts included",
     "SecondLevelDomainForbidden": "set addressing_style = virtual in section s3 of the AWS profile",
-    "PermanentRedirect": "correct aws-region in worker.snapshots",
-    "AuthorizationHeaderMalformed": "correct aws-region in worker.snapshots",
+    "PermanentRedirect": "correct aws-region in {table}",
+    "AuthorizationHeaderMalformed": "correct aws-region in {table}",
     "NoCredentialsError": "set aws-access-key-id and aws-secret-access-key, or aws-profile, or "
     "give this machine a role",
     "PartialCredentialsError": "set both aws-access-key-id and aws-secret-access-key",
-    "ProfileNotFound": "correct aws-profile in worker.snapshots",
+    "ProfileNotFound": "correct aws-profile in {table}",
 }
 _FINAL_FAILURES: Final = frozenset(
     {
@@ -68,28 +69,30 @@ _FINAL_FAILURES: Final = frozenset(
         "TokenRetrievalError",
     }
 )
-_DEFAULT_ADVICE = "check worker.snapshots"
+_DEFAULT_ADVICE = "check {table}"
 
 
-def mapped(error: Exception, doing: str) -> ObjectStoreError:
-    """The error of the port for an exception of aiobotocore, botocore, aiohttp or the system."""
+def mapped(error: Exception, doing: str, table: str = SnapshotOptions.TABLE) -> ObjectStoreError:
+    """The error of the port for an exception of aiobotocore, botocore, aiohttp or the system. Its
+    advice names that table of the options.
+    """
     if isinstance(error, ObjectStoreError):
         return error
     answer: Any = getattr(error, "response", None)
     if isinstance(answer, dict) and "Error" in answer:
-        return _answered(answer, doing)  # pyright: ignore[reportUnknownArgumentType]
+        return _answered(answer, doing, table)  # pyright: ignore[reportUnknownArgumentType]
     name = type(error).__name__
     if name in _FINAL_FAILURES:
-        return ObjectStoreDenied(f"cannot {doing}: {error}; {_advice(name)}")
+        return ObjectStoreDenied(f"cannot {doing}: {error}; {_advice(name, table)}")
     if isinstance(error, ValueError):  # botocore's answer to an endpoint that is no URL
-        return ObjectStoreDenied(f"cannot {doing}: {error}; {_DEFAULT_ADVICE}")
+        return ObjectStoreDenied(f"cannot {doing}: {error}; {_advice(name, table)}")
     if isinstance(error, asyncio.TimeoutError | OSError) or _is_of_the_network(error):
         said = str(error) or "the service did not answer in time"
         return ObjectStoreUnavailable(f"cannot {doing}: {name}: {said}; retry")
     raise error
 
 
-def _answered(answer: dict[str, Any], doing: str) -> ObjectStoreError:
+def _answered(answer: dict[str, Any], doing: str, table: str) -> ObjectStoreError:
     code = str(answer["Error"].get("Code", "unknown"))
     status = int(answer.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
     text = f"cannot {doing}: {code} {answer['Error'].get('Message', '')}".rstrip(". ")
@@ -99,11 +102,11 @@ def _answered(answer: dict[str, Any], doing: str) -> ObjectStoreError:
         return ObjectMissing(text)
     if code in _AGAIN or status == 429 or (status >= 500 and status != 501):
         return ObjectStoreUnavailable(f"{text}; retry")
-    return ObjectStoreDenied(f"{text}; {_advice(code)}")
+    return ObjectStoreDenied(f"{text}; {_advice(code, table)}")
 
 
-def _advice(code: str) -> str:
-    return _ADVICE.get(code, _DEFAULT_ADVICE)
+def _advice(code: str, table: str) -> str:
+    return _ADVICE.get(code, _DEFAULT_ADVICE).format(table=table)
 
 
 def _is_of_the_network(error: Exception) -> bool:

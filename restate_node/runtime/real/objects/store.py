@@ -1,7 +1,8 @@
-"""The object store that `worker.snapshots` asks for."""
+"""The object store that a table of the options asks for."""
 
 from __future__ import annotations
 
+from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 from typing import assert_never
@@ -9,21 +10,30 @@ from typing import assert_never
 from restate_node.runtime.ports import ObjectStore
 from restate_node.runtime.real.objects.file import FileObjects
 from restate_node.runtime.real.objects.s3 import S3Objects
-from restate_node.types.options.snapshots import SnapshotOptions
+from restate_node.types.options.object_store import ObjectStoreOptions
 from restate_node.types.snapshots import BucketDestination, DirectoryDestination, parse_destination
 
 
-def open_objects(options: SnapshotOptions, rng: Random) -> tuple[ObjectStore, str] | None:
+def open_objects(options: ObjectStoreOptions, rng: Random) -> tuple[ObjectStore, str] | None:
     """The object store and the prefix of its keys. None without a destination. Does not connect
-    yet. Raises ValueError, which names the option to change.
+    yet. Raises ValueError, which says what to change.
     """
-    if options.destination is None:
-        return None
-    destination = parse_destination(options.destination)
+    return None if options.destination is None else open_url(options, rng, options.destination)
+
+
+def open_url(options: ObjectStoreOptions, rng: Random, url: str) -> tuple[ObjectStore, str]:
+    """The same for any destination, with the access that the options give."""
+    destination = parse_destination(url, f"{options.TABLE}.destination")
     match destination:
-        case BucketDestination(bucket, prefix):
+        case BucketDestination(bucket, prefix, "s3"):
             return S3Objects(bucket, options, rng, verify_conditions=True), prefix
+        case BucketDestination(bucket, prefix, scheme):
+            if find_spec("obstore") is None:
+                raise ValueError(f"{scheme}:// needs an extra: pip install 'restate-node[clouds]'")
+            from restate_node.runtime.real.objects.clouds import open_cloud
+
+            return open_cloud(scheme, bucket, options), prefix
         case DirectoryDestination(directory):
-            return FileObjects(Path(directory)), ""
+            return FileObjects(Path(directory), options.TABLE), ""
         case _:
             assert_never(destination)

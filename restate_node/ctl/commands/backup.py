@@ -1,0 +1,178 @@
+"""`restatectl backup`: the continuous backup of the cluster.
+
+Workers read and write the destination, so operators need no credentials. With `--from`, this
+process reads it instead, and needs no cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Annotated, Any, Final
+
+import typer
+
+from restate_node.ctl.arguments import DryRun
+from restate_node.ctl.client.connection import CallsFailed
+from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.errors import CtlError, parsing
+from restate_node.ctl.output.backup_rows import (
+    FULL,
+    Reports,
+    Result,
+    Steps,
+    created_report,
+    expiry_report,
+    listing_report,
+    verification_report,
+)
+from restate_node.ctl.output.render import Report
+from restate_node.types.backups import BackupError, Progress
+from restate_node.types.durations import parse_duration_ms
+from restate_node.types.messages.backups import Expiry, ListedFull, Listing, Verification
+from restate_node.types.messages.grpc_methods import Request, StreamMethod
+from restate_node.types.nodes import Role
+from restate_node.types.snapshots import parse_destination
+from restate_node.wire.pb.backup_pb2 import BackupRequest, ExpireRequest
+from restate_node.wire.pb.methods import BackupSvc
+
+REPORT_INTERVAL_S: Final = 1.0
+
+Source = Annotated[
+    str | None,
+    typer.Option("--from", metavar="URL", help="Read this backup here, without a cluster."),
+]
+
+app = noun("The continuous backup of the cluster.")
+
+
+@command(app, "create", FULL)
+async def create(session: Session) -> Report:
+    """Take a full backup now, besides the regular ones.
+
+    When the command ends, everything that was acknowledged before it can be restored.
+
+    Example:
+      restatectl backup create
+
+    JSON:
+      {{columns}}
+    """
+    return created_report(await _ask(session, BackupSvc.CreateBackup, BackupRequest(), ListedFull))
+
+
+@command(app, "list", FULL)
+async def list_backup(session: Session, source: Source = None) -> Report:
+    """Show the times that can be restored, their gaps, and the full backups.
+
+    Examples:
+      restatectl backup list
+      restatectl backup list --from s3://bucket/prefix
+
+    JSON:
+      {"destination", "cluster", "newest", "ranges": [{"from", "to"}], "gaps": [{"from", "to"}],
+      "full_backups": [{{columns}}], "problems"}
+    """
+    if source is None:
+        listing = await _ask(session, BackupSvc.ListBackup, BackupRequest(), Listing)
+    else:
+        from restate_node.node import offline_backup  # slow to import
+
+        with _reading(source):
+            listing = await offline_backup.list_backup(source)
+    return listing_report(listing, session.times.now_ms)
+
+
+@command(app, "verify")
+async def verify(session: Session, source: Source = None) -> Report:
+    """Read every byte of the backup, and replay it to its newest time.
+
+    The replay needs disk space for four partitions and the records since the newest full backup:
+    at a worker, or with --from in TMPDIR. The exit code is 1 if anything is wrong.
+
+    Examples:
+      restatectl backup verify
+      restatectl backup verify --from file:///mnt/backup
+
+    JSON:
+      {"ok", "files", "size_bytes", "replayed_records", "replayed_to", "problems"}
+    """
+    if source is None:
+        found = await _ask(session, BackupSvc.VerifyBackup, BackupRequest(), Verification)
+    else:
+        with _reading(source):
+            found = await _verify_here(source)
+    return verification_report(found)
+
+
+@command(app, "expire", FULL)
+async def expire(
+    session: Session,
+    keep: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="Such as 2d. Default: backup.retention."),
+    ] = None,
+    dry_run: DryRun = False,
+) -> Report:
+    """Delete the files that no restore of the recent past needs.
+
+    The cluster does this by itself. The newest full backup always stays.
+
+    Examples:
+      restatectl backup expire --dry-run
+      restatectl backup expire --keep 2d
+
+    JSON:
+      {"dry_run", "full_backups": [{{columns}}], "files", "size_bytes"}
+    """
+    with parsing("invalid value for --keep"):
+        kept_ms = None if keep is None else parse_duration_ms(keep)
+    if keep is not None and not dry_run:
+        session.require(f"Give up restoring times that are more than {keep} ago?")
+    request = ExpireRequest(kept_ms=kept_ms, dry_run=dry_run)
+    expiry = await _ask(session, BackupSvc.ExpireBackup, request, Expiry)
+    return expiry_report(expiry, is_dry_run=dry_run)
+
+
+async def _ask(
+    session: Session, method: StreamMethod[Request, Any], request: Request, kind: type[Result]
+) -> Result:
+    with Reports(kind) as reports:
+        try:
+            await session.cluster.follow_any(method, request, Role.WORKER, reports.take)
+        except CallsFailed as failed:
+            if failed.last_is("FAILED_PRECONDITION"):
+                raise CtlError(failed.failures[-1].details) from None
+            raise
+    return reports.result()
+
+
+@contextmanager
+def _reading(source: str) -> Generator[None]:
+    with parsing():
+        parse_destination(source, "--from")
+    try:
+        yield
+    except BackupError as error:
+        raise CtlError(str(error)) from None
+
+
+async def _verify_here(source: str) -> Verification:
+    from restate_node.node import offline_backup  # slow to import
+
+    progress, steps, loop = Progress(), Steps(), asyncio.get_running_loop()
+
+    def show() -> None:
+        nonlocal timer
+        steps.show(progress.step, progress.done, progress.total)
+        timer = loop.call_later(REPORT_INTERVAL_S, show)
+
+    timer, outcome = loop.call_later(REPORT_INTERVAL_S, show), "stopped"
+    try:
+        found = await offline_backup.verify_backup(source, progress)
+        outcome = "done"
+        return found
+    finally:
+        timer.cancel()
+        steps.end(outcome)

@@ -1,0 +1,205 @@
+"""The reports of `restatectl backup` and `restatectl restore`, and their progress.
+
+Times are always printed in ISO 8601, so that they can be passed to `--to-time`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Generic, TypeVar
+
+import msgspec
+
+from restate_node.ctl.errors import CtlError
+from restate_node.ctl.output.columns import Column, Columns
+from restate_node.ctl.output.progress import Progress
+from restate_node.ctl.output.render import Block, Json, Report, size_text
+from restate_node.ctl.output.times import compact
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.messages.backups import (
+    Expiry,
+    ListedFull,
+    Listing,
+    RestoreSummary,
+    TimeRange,
+    Verification,
+)
+from restate_node.types.moments import moment_text
+from restate_node.wire.pb import backup_pb2
+
+Result = TypeVar("Result", bound=msgspec.Struct)
+
+SERVICES_SHOWN_MAX: Final = 10
+FULL: Final = Columns[ListedFull](
+    Column("FULL-BACKUP", "name", "name"),
+    Column("TIME", "time", lambda full: moment_text(full.at_ms)),
+    Column("PARTITIONS", "partitions", "partitions"),
+    Column("SIZE", "size_bytes", "size_bytes", size_text),
+)
+AFTER_RESTORE: Final = (
+    "Steps that ran after that time will run again. Make sure that the former cluster is stopped.",
+    "Kafka groups are ahead of that time. Stop restate-ingest, and rewind each group; the cluster "
+    "drops the records that it has:",
+    "  kafka-consumer-groups.sh --bootstrap-server BROKER --group GROUP --all-topics "
+    "--reset-offsets --to-earliest --execute",
+)
+
+
+class Steps:
+    """Shows the progress of an operation, with one line for each of its steps."""
+
+    def __init__(self) -> None:
+        self._current: tuple[str, Progress] | None = None
+
+    def show(self, step: str, done: int, total: int) -> None:
+        if self._current is None or self._current[0] != step:
+            self.end("done")
+            self._current = step, Progress(step)
+        self._current[1].show(done, total)
+
+    def end(self, outcome: str) -> None:
+        if self._current is not None:
+            self._current[1].end(outcome)
+        self._current = None
+
+
+class Reports(Generic[Result]):
+    """Takes the messages of one call to `BackupSvc`. Use it in a `with` block."""
+
+    def __init__(self, kind: type[Result]) -> None:
+        self._kind = kind
+        self._steps = Steps()
+        self._result: str | None = None
+
+    def __enter__(self) -> Reports[Result]:
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        self._steps.end("done" if failure is None else "stopped")
+
+    def take(self, report: backup_pb2.Report) -> None:
+        if report.HasField("result"):
+            self._result = report.result
+        else:
+            self._steps.show(report.step, report.done, report.total)
+
+    def result(self) -> Result:
+        """Raises CtlError."""
+        try:
+            return msgspec.json.decode(self._result or "", type=self._kind)
+        except UNDECODABLE as error:
+            raise CtlError(f"the result of the node cannot be read: {error}") from None
+
+
+def listing_report(listing: Listing, now_ms: int) -> Report:
+    """Ranges and gaps in the order of time, then the full backups."""
+    newest_ms = listing.ranges[-1].to_ms if listing.ranges else None
+    document: Json = {
+        "destination": listing.destination,
+        "cluster": listing.cluster_name,
+        "newest": None if newest_ms is None else moment_text(newest_ms),
+        "ranges": [_range_document(times) for times in listing.ranges],
+        "gaps": [_range_document(times) for times in listing.gaps],
+        "full_backups": FULL.documents(listing.full_backups),
+        "problems": listing.problems,
+    }
+    stretches = [(times, "Restorable") for times in listing.ranges]
+    stretches += [(times, "Gap") for times in listing.gaps]
+    blocks: list[Block] = [f"Backup of cluster {listing.cluster_name} at {listing.destination}"]
+    blocks += [
+        f"{kind:<10}  {moment_text(times.from_ms)} to {moment_text(times.to_ms)}"
+        for times, kind in sorted(stretches, key=lambda one: (one[0].from_ms, one[0].to_ms))
+    ]
+    if newest_ms is None:
+        blocks.append("Nothing can be restored: no full backup was completed yet.")
+    else:
+        age = compact(max(0, now_ms - newest_ms) // 1000)
+        blocks += [f"The newest time is {age} old.", "", FULL.table(listing.full_backups)]
+    blocks += [f"Warning: {problem}" for problem in listing.problems]
+    return Report(document, tuple(blocks))
+
+
+def created_report(full: ListedFull) -> Report:
+    """One line."""
+    line = (
+        f"Full backup {full.name} taken: {full.partitions} partitions, "
+        f"{size_text(full.size_bytes)}, restorable from {moment_text(full.at_ms)}"
+    )
+    return Report(FULL.documents([full])[0], (line,))
+
+
+def verification_report(found: Verification) -> Report:
+    """Each problem makes the command fail."""
+    replayed_to = None if found.replayed_to_ms is None else moment_text(found.replayed_to_ms)
+    document: Json = {
+        "ok": not found.problems,
+        "files": found.files,
+        "size_bytes": found.size_bytes,
+        "replayed_records": found.replayed_records,
+        "replayed_to": replayed_to,
+        "problems": found.problems,
+    }
+    line = (
+        f"The backup is intact: read {found.files} files ({size_text(found.size_bytes)}), and "
+        f"replayed {found.replayed_records} records to {replayed_to}."
+    )
+    return Report(document, () if found.problems else (line,), tuple(found.problems))
+
+
+def expiry_report(expiry: Expiry, *, is_dry_run: bool) -> Report:
+    """What was deleted."""
+    document: Json = {
+        "dry_run": is_dry_run,
+        "full_backups": FULL.documents(expiry.full_backups),
+        "files": expiry.files,
+        "size_bytes": expiry.size_bytes,
+    }
+    line = (
+        f"{'Would delete' if is_dry_run else 'Deleted'} {len(expiry.full_backups)} full backups: "
+        f"{expiry.files} files, {size_text(expiry.size_bytes)}."
+    )
+    return Report(document, (line if expiry.files else "Nothing is old enough to be deleted.",))
+
+
+def restore_report(summary: RestoreSummary) -> Report:
+    """What was restored, what will run, and what to do next."""
+    outlook, is_dry_run = summary.outlook, summary.order.is_dry_run
+    document: Json = {
+        "outcome": "dry-run" if is_dry_run else "restored",
+        "cluster": summary.cluster_name,
+        "restored_to": moment_text(summary.restored_ms),
+        "full_backup": summary.full_backup,
+        "replayed_records": summary.records,
+        "partitions": summary.partitions,
+        "replication": summary.replication,
+        "deployments": outlook.deployments,
+        "invocations_to_continue": outlook.running,
+        "overdue_timers": outlook.overdue_timers,
+        "messages_under_way": outlook.messages,
+        "warnings": summary.warnings,
+    }
+    was = f" (before: {summary.former_partitions})" * (
+        summary.former_partitions != summary.partitions
+    )
+    busiest = sorted(outlook.running.items(), key=lambda item: (-item[1], item[0]))
+    lines = (
+        f"{'Would restore' if is_dry_run else 'Restored'} cluster {summary.cluster_name} as of "
+        f"{moment_text(summary.restored_ms)}",
+        f"  from full backup {summary.full_backup} and {summary.records} records",
+        f"  {summary.partitions} partitions{was}, replication {summary.replication}, "
+        f"{outlook.deployments} deployments",
+        "After the release:",
+        f"  {sum(outlook.running.values())} invocations continue from their journals",
+        *(f"    {count} of {service}" for service, count in busiest[:SERVICES_SHOWN_MAX]),
+        f"  {outlook.overdue_timers} overdue timers fire",
+        f"  {outlook.messages} calls and results between partitions arrive",
+        *AFTER_RESTORE,
+        *(f"Warning: {warning}" for warning in summary.warnings),
+        "Dry run: nothing was changed."
+        if is_dry_run
+        else "The cluster is on hold. Look at it, and then run `restatectl release`.",
+    )
+    return Report(document, lines)
+
+
+def _range_document(times: TimeRange) -> Json:
+    return {"from": moment_text(times.from_ms), "to": moment_text(times.to_ms)}

@@ -1,0 +1,323 @@
+"""Provisions a cluster from a backup, on the node that an operator has asked.
+
+    restore/  stores at the cut ─▶ founding plan ─▶ found, on hold ─▶ db/, metadata ─▶ roles start
+              └────── may be interrupted ──────┘                      └ repeated after a crash ┘
+
+The founder is the first replica of each partition, and each log begins after its store. So other
+replicas meet a trim gap, and get the store from a peer, as in any cluster that grows. The partition
+table is written last, and all other nodes wait for it: none of them sees half a cluster.
+
+A new node also objects to provisioning an empty cluster while its destination has a backup of the
+same name, or cannot be read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+import structlog
+
+from restate_node.cluster.forming import Origin
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.node.bare_node import BareNode
+from restate_node.node.boot import BootError, default_configuration, write_first
+from restate_node.protocol.backup.founding import first_epoch, first_logs_after, replication_for
+from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES, Archive
+from restate_node.roles.worker.backup.catalog import find_catalog
+from restate_node.roles.worker.backup.reconstruction import FAILURES, Workshop
+from restate_node.roles.worker.backup.restoration import Restored, restore
+from restate_node.roles.worker.replica.partition_store import store_path
+from restate_node.runtime.ports import StoreError
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types.backups import BackupError, Progress
+from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.backups import RestoreOrder, RestoreRecord, RestoreSummary
+from restate_node.types.moments import moment_text, parse_moment_ms
+from restate_node.types.nodes import Role
+from restate_node.types.partitions import FIRST_VERSION, PartitionTable
+from restate_node.wire import metadata_keys
+from restate_node.wire.logs import encode_logs
+from restate_node.wire.partitions import encode_epoch_metadata, encode_partition_table
+from restate_node.wire.storage_codec import decode_shape, encode_shape
+
+logger = structlog.get_logger(__name__)
+
+DIRECTORY: Final = "restore"
+PLAN_FILE: Final = f"{DIRECTORY}/founding"
+LOOK_S: Final = 2.0
+NODES_LOOK_S: Final = 0.1
+NODES_LOOKS_MAX: Final = 100
+HAS_CLUSTER: Final = (
+    "this node belongs to a cluster, and nothing was changed: restore to nodes with empty data "
+    "directories that have not provisioned one (--auto-provision=false)"
+)
+
+
+class Founding(msgspec.Struct, frozen=True):
+    """All that remains to be done once the cluster with this fingerprint exists."""
+
+    fingerprint: int
+    stores: dict[PartitionId, str]
+    objects: list[tuple[str, bytes]]
+    """For the metadata store, in this order."""
+
+
+class Restorer:
+    """One for each node."""
+
+    def __init__(self, node: BareNode) -> None:
+        self._node = node
+        self._is_busy = False
+
+    # ------------------------------------------------------------ before the node has joined
+
+    def begin(self) -> asyncio.Task[None] | None:
+        """Do what the options ask of a new node. The caller cancels the task when it has joined."""
+        node = self._node
+        if node.options.restore_from is not None and node.belongs_to_cluster():
+            logger.info("restore-from ignored", reason="this node belongs to a cluster")
+        url = node.options.restore_from or node.options.backup.destination
+        if url is None or node.belongs_to_cluster():
+            return None
+        node.forming.objection = f"the backup at {url} is being read"
+        work = self._restore_at_start(url) if node.options.restore_from else self._guard(url)
+        return node.tasks.spawn(TaskKind.BOOT, "backup of a new node", work)
+
+    async def _guard(self, url: str) -> None:
+        while True:
+            try:
+                async with aclosing(self._archive(url)) as archive:
+                    claim, _ = await archive.claim()
+                has_backup = (
+                    claim is not None and claim.cluster_name == self._node.options.cluster_name
+                )
+                objection = _how_to_go_on(url) if has_backup else None
+            except ARCHIVE_FAILURES as error:
+                objection = (
+                    f"{url} may have a backup of this cluster, and cannot be read: {error}. To "
+                    "start an empty cluster all the same, run `restatectl provision`"
+                )
+            self._node.forming.objection = objection
+            if objection is None:
+                return
+            await asyncio.sleep(LOOK_S)
+
+    async def _restore_at_start(self, url: str) -> None:
+        node, time = self._node, self._node.options.restore_to_time
+        to_ms = None if time is None else parse_moment_ms(time, node.ports.clock.unix_ms())
+        progress = Progress()
+        telling = node.tasks.spawn(TaskKind.BACKGROUND, "restore progress", _log(progress))
+        try:
+            await self.restore(RestoreOrder(url, to_ms), progress)
+        except FAILURES as error:
+            if not node.belongs_to_cluster() and str(error) != HAS_CLUSTER:
+                raise BootError(f"the backup was not restored: {error}") from None
+        finally:
+            telling.cancel()
+
+    # ------------------------------------------------------------ the restore
+
+    async def restore(self, order: RestoreOrder, progress: Progress) -> RestoreSummary:
+        """Returns when the cluster is founded. Raises FAILURES. A cancellation before that leaves
+        the node as it was.
+        """
+        node = self._node
+        if node.belongs_to_cluster() or node.forming.is_founding:
+            return await self._former_summary(order)
+        self._check_node()
+        self._is_busy = node.forming.is_restoring = True
+        try:
+            return await self._restore(order, Workshop(node.ports.disk, DIRECTORY, progress))
+        finally:
+            try:
+                if not node.forming.is_founding:
+                    with suppress(StoreError):  # The next restore or start removes it.
+                        await node.ports.disk.discard(DIRECTORY)
+            finally:
+                self._is_busy = node.forming.is_restoring = False
+
+    def _check_node(self) -> None:
+        node = self._node
+        if not (node.has_role(Role.WORKER) and node.has_role(Role.METADATA_SERVER)):
+            raise BackupError("a restore needs a node with the roles worker and metadata-server")
+        if self._is_busy or node.belongs_to_cluster() is None:
+            raise BackupError("this node is starting, or runs another restore: try again later")
+        if node.forming.nodes_known > 1 and not node.options.worker.snapshots.from_peers:
+            raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
+
+    async def _restore(self, order: RestoreOrder, workshop: Workshop) -> RestoreSummary:
+        node, clock = self._node, self._node.ports.clock
+        async with aclosing(self._archive(order.source)) as archive:
+            catalog = await find_catalog(archive)
+            copies = catalog.bases_for(order.to_ms)[0].full.copies
+            wanted = await self._wait_for_nodes(order, copies)
+            restored = await restore(archive, catalog, order, workshop, clock.unix_ms())
+        nodes = node.forming.nodes_known
+        replication = wanted or replication_for(node.options.default_replication, copies, nodes)
+        if replication.copies < copies:
+            restored.warnings.append(f"the former cluster had {copies} copies of its data")
+        if replication.copies > nodes:
+            restored.warnings.append(f"the cluster works only with {replication.copies} nodes")
+        summary = RestoreSummary(
+            order=order,
+            cluster_name=catalog.claim.cluster_name,
+            restored_ms=restored.at_ms,
+            full_backup=restored.base.full.name,
+            records=restored.records,
+            former_partitions=len(restored.base.full.stores),
+            partitions=len(restored.stores),
+            replication=str(replication),
+            outlook=restored.outlook,
+            warnings=restored.warnings,
+            held_since_ms=clock.unix_ms(),
+        )
+        if not order.is_dry_run:
+            workshop.progress.begin("provisioning the cluster", 0)
+            await self._found(restored, replication, summary)
+        return summary
+
+    async def _wait_for_nodes(self, order: RestoreOrder, copies: int) -> ReplicationProperty | None:
+        """Give nodes that start together time to meet. Returns the replication of the order."""
+        node = self._node
+        try:
+            wanted = (
+                None if order.replication is None else ReplicationProperty.parse(order.replication)
+            )
+        except ValueError as error:
+            raise BackupError(str(error)) from None
+        listed = len(set(node.options.metadata_client.addresses))
+        expected = min(copies, listed) if wanted is None else wanted.copies
+        for _ in range(NODES_LOOKS_MAX):
+            if node.forming.nodes_known >= expected:
+                break
+            await asyncio.sleep(NODES_LOOK_S)
+        if wanted is not None and wanted.copies > (known := node.forming.nodes_known):
+            raise BackupError(
+                f"replication {wanted} needs {wanted.copies} nodes, and this node has met "
+                f"{known - 1} others: start them first"
+            )
+        return wanted
+
+    async def _found(
+        self, restored: Restored, replication: ReplicationProperty, summary: RestoreSummary
+    ) -> None:
+        node, configured = self._node, default_configuration(self._node.options)
+        provider = replace(configured.provider, replication=replication)
+        wanted = ClusterConfiguration(len(restored.stores), replication, provider)
+        fingerprint = node.ports.rng.getrandbits(63) | 1
+        stores = {store.partition.id: store.path for store in restored.stores}
+        plan = Founding(fingerprint, stores, self._objects(restored, wanted, summary))
+        node.ports.disk.write_file(PLAN_FILE, msgspec.msgpack.encode(plan))
+        origin = Origin(fingerprint, restored.base.full.fingerprint, summary.held_since_ms)
+        try:
+            if not await node.forming.found(wanted, origin):
+                raise BackupError(HAS_CLUSTER)
+        except MetadataError as error:
+            raise BackupError(f"the restored cluster is not provisioned yet: {error}") from None
+
+    def _objects(
+        self, restored: Restored, wanted: ClusterConfiguration, summary: RestoreSummary
+    ) -> list[tuple[str, bytes]]:
+        now_ms, founder = summary.held_since_ms, PlainNodeId(self._node.options.force_node_id or 1)
+        partitions = {store.partition.id: store.partition for store in restored.stores}
+        applied = {store.partition.log_id: store.applied for store in restored.stores}
+        table = PartitionTable(FIRST_VERSION, partitions, wanted.partition_replication)
+        epoch = first_epoch(founder, now_ms)
+        objects = {
+            metadata_keys.RESTORE_KEY: encode_shape(RestoreRecord(FIRST_VERSION, summary)),
+            metadata_keys.SCHEMA_KEY: restored.schema,
+            metadata_keys.RULE_BOOK_KEY: restored.rule_book,
+            **{
+                metadata_keys.epoch_metadata_key(number): encode_epoch_metadata(epoch, number)
+                for number in partitions
+            },
+            metadata_keys.LOGS_KEY: encode_logs(first_logs_after(applied, wanted.provider, now_ms)),
+            metadata_keys.PARTITION_TABLE_KEY: encode_partition_table(table),
+        }
+        return [(key, blob) for key, blob in objects.items() if blob is not None]
+
+    async def _former_summary(self, order: RestoreOrder) -> RestoreSummary:
+        """The same order succeeds again, as long as its cluster was not released."""
+        node = self._node
+        if node.forming.is_founding or node.cache.nodes.value.restored_from is not None:
+            await node.ready.until(bool)
+        nodes = node.cache.nodes.value
+        if nodes.restored_from is not None:
+            with suppress(MetadataError):
+                summary = await self._stored_summary()
+                if summary and (summary.order, summary.held_since_ms) == (
+                    order,
+                    nodes.held_since_ms,
+                ):
+                    return summary
+        raise BackupError(HAS_CLUSTER)
+
+    async def _stored_summary(self) -> RestoreSummary | None:
+        found = await self._node.client.get(metadata_keys.RESTORE_KEY)
+        return None if found is None else decode_shape(found.data, RestoreRecord).summary
+
+    def _archive(self, url: str) -> Archive:
+        if self._node.ports.open_backup is None:
+            raise BackupError("this machine reaches no backups")
+        return Archive(self._node.ports.open_backup, url)
+
+    # ------------------------------------------------------------ after the node has joined
+
+    async def complete(self) -> None:
+        """Carry out the plan if this node is the founder, and wait until the cluster is complete.
+        Raises StoreError.
+        """
+        node, disk = self._node, self._node.ports.disk
+        raw = disk.read_file(PLAN_FILE)
+        plan = None if raw is None else msgspec.msgpack.decode(raw, type=Founding)
+        is_founder = plan is not None and plan.fingerprint == node.cache.fingerprint
+        if plan is not None and is_founder:
+            await self._carry_out(plan)
+        if (is_founder or not self._is_busy) and disk.exists(DIRECTORY):
+            await disk.discard(DIRECTORY)
+        if node.cache.nodes.value.restored_from is None:
+            return
+        if not node.cache.partition_table.value.version:
+            logger.info("waiting for the cluster", reason="its founder completes the restore")
+            await node.cache.partition_table.until(lambda table: bool(table.version))
+        await node.sync.refresh()
+
+    async def _carry_out(self, plan: Founding) -> None:
+        node, disk = self._node, self._node.ports.disk
+        for partition, path in plan.stores.items():
+            if disk.exists(path):
+                disk.rename(path, store_path(partition))
+                await asyncio.sleep(0)
+        for key, blob in plan.objects:
+            await write_first(node.client, key, blob)
+        await node.sync.refresh()
+        record = decode_shape(dict(plan.objects)[metadata_keys.RESTORE_KEY], RestoreRecord)
+        for warning in record.summary.warnings:
+            logger.warning("restore has met a problem", reason=warning)
+        logger.warning(
+            "cluster restored; no handler runs until `restatectl release`",
+            source=record.summary.order.source,
+            restored_to=moment_text(record.summary.restored_ms),
+            invocations_to_continue=sum(record.summary.outlook.running.values()),
+            overdue_timers=record.summary.outlook.overdue_timers,
+        )
+
+
+def _how_to_go_on(url: str) -> str:
+    return (
+        f"{url} has a backup of this cluster, so no empty one is provisioned. To restore it, run "
+        f"`restatectl restore --from {url}`. To start anew, choose another backup.destination, or "
+        "delete the files there"
+    )
+
+
+async def _log(progress: Progress) -> None:
+    while True:
+        await asyncio.sleep(LOOK_S)
+        logger.info("restoring", step=progress.step, done=progress.done, total=progress.total)

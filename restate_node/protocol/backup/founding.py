@@ -1,0 +1,44 @@
+"""The first metadata of a restored cluster. Driven by `node.restoring`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from restate_node.types.ids import INVALID_VERSION, LogId, PlainNodeId, SegmentIndex
+from restate_node.types.log.chains import (
+    CLOSED_FOR_READERS,
+    Chain,
+    Logs,
+    ProviderConfiguration,
+    SealMarker,
+)
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.partitions import FIRST_VERSION, EpochMetadata
+
+
+def replication_for(
+    configured: ReplicationProperty, former_copies: int, nodes: int
+) -> ReplicationProperty:
+    """The default: that of the node's options, raised to the copies of the former cluster as far as
+    there are nodes for them.
+    """
+    copies = min(former_copies, nodes)
+    return configured if configured.copies >= copies else ReplicationProperty.of_nodes(copies)
+
+
+def first_logs_after(
+    applied: Mapping[LogId, Lsn], provider: ProviderConfiguration, now_ms: int
+) -> Logs:
+    """Logs that are trimmed up to these LSNs. The first leader of each opens its first segment."""
+    chains = {
+        log: Chain((SealMarker(Lsn(lsn + 1), SegmentIndex(0), now_ms, CLOSED_FOR_READERS),))
+        for log, lsn in applied.items()
+    }
+    return Logs(FIRST_VERSION, chains, provider)
+
+
+def first_epoch(founder: PlainNodeId, now_ms: int) -> EpochMetadata:
+    """Only the founder has the store. The controller keeps it until the new replicas have it."""
+    one_copy = ReplicationProperty.of_nodes(1)
+    return EpochMetadata(INVALID_VERSION).set_initial_current(one_copy, (founder,), now_ms)

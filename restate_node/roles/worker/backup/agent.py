@@ -1,0 +1,162 @@
+"""The backup at a worker that has a destination.
+
+    every few seconds:  a living worker with a lower id answers ─yes─▶ take over its status
+                                           │no
+                                           ▼
+                                     be the uploader
+
+Only workers with a destination answer, so the option can be rolled out node by node. For a moment
+two workers may upload. That is safe, because each increment is written only once.
+
+The status says how far each log is uploaded. Leaders trim only up to there, for a limited time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.roles.worker.backup.context import BackupContext
+from restate_node.roles.worker.backup.store_copies import StoreCopies
+from restate_node.roles.worker.backup.uploader import Uploader
+from restate_node.roles.worker.backup.versions import Versions
+from restate_node.roles.worker.replica.processor import PartitionProcessor
+from restate_node.runtime.meters import Readings
+from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.types import metrics
+from restate_node.types.data_format import Feature
+from restate_node.types.ids import PartitionId
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
+from restate_node.types.messages.backups import BackupStatus, CopyStore, GetBackupStatus
+from restate_node.types.messages.fabric import Peer, RpcFailure
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.nodes import Role
+from restate_node.wire.storage_codec import encode_shape
+
+ANSWER_S_MAX: Final = 2.0
+UPLOAD_S_MAX: Final = 5.0
+LOOK_S_MAX: Final = 5.0
+EARLIER_RELEASE: Final = "the backup begins when all nodes are upgraded"
+
+
+class BackupAgent:
+    """Implements `BackupGuard`."""
+
+    def __init__(self, context: BackupContext) -> None:
+        self.context = context
+        self.uploader: Uploader | None = None
+        """While this node uploads."""
+        self._uploading: list[asyncio.Task[None]] = []
+        self._heard = BackupStatus()
+        self._started_ms = context.now_ms()
+        cache, book = context.cache, context.worker.rules.last_read
+        self._schemas = Versions(
+            "schema", cache.schema, partial(cache.blob, MetadataKind.SCHEMA), context
+        )
+        self._rule_books = Versions("rules", book, lambda: encode_shape(book.value), context)
+
+    def start(self, processor: Callable[[PartitionId], PartitionProcessor]) -> None:
+        """`processor` raises RpcFailure if the partition does not run on this node."""
+        context, tasks = self.context, self.context.worker.tasks
+        context.fabric.router.serve(GetBackupStatus, self._answer)
+        context.fabric.router.serve(CopyStore, StoreCopies(context, processor).answer)
+        tasks.spawn(TaskKind.WORKER, "versions of the schema", self._schemas.run())
+        tasks.spawn(TaskKind.WORKER, "versions of the rule book", self._rule_books.run())
+        tasks.spawn(TaskKind.WORKER, "backup", self._run())
+        context.worker.services.meters.readers.append(self._measure)
+
+    @property
+    def status(self) -> BackupStatus:
+        if not self._is_possible:
+            return BackupStatus(problem=EARLIER_RELEASE)
+        return self._heard if self.uploader is None else self.uploader.status(self._heard)
+
+    # ------------------------------------------------------------ for leaders
+
+    def uploaded(self, partition: PartitionId) -> Lsn:
+        """See `BackupGuard`."""
+        return self.status.uploaded.get(partition, INVALID_LSN)
+
+    def trim_wait_ms(self) -> int:
+        """See `BackupGuard`."""
+        may_wait = self._is_possible and not self.context.full_disks()
+        return self.context.options.trim_wait_ms_max if may_wait else 0
+
+    async def upload_now(self) -> None:
+        """See `BackupGuard`."""
+        if self.uploader is None:
+            await self._ask_lower_workers(GetBackupStatus(after_upload=True), UPLOAD_S_MAX)
+        else:
+            await wait_at_most(UPLOAD_S_MAX, self.uploader.upload())
+
+    # ------------------------------------------------------------ inside
+
+    @property
+    def _is_possible(self) -> bool:
+        return self.context.worker.cluster_format.has(Feature.BACKUPS)
+
+    async def _run(self) -> None:
+        context, alive = self.context, self.context.alive
+        await context.cache.partition_table.until(lambda table: bool(table.partitions))
+        await alive.until(lambda nodes: context.worker.me in nodes)
+        while True:
+            revision = alive.revision
+            heard = await self._ask_lower_workers(GetBackupStatus(), ANSWER_S_MAX)
+            if heard is not None:
+                self._stop_uploading()
+                self._heard = heard if heard.uploader else replace(self._heard, uploader=None)
+            elif self.uploader is None and self._is_possible:
+                self._begin_uploading()
+            look_s = min(LOOK_S_MAX, context.options.upload_interval_ms / 1000)
+            await wait_at_most(look_s, alive.changed(revision))
+
+    async def _ask_lower_workers(
+        self, request: GetBackupStatus, timeout_s: float
+    ) -> BackupStatus | None:
+        context = self.context
+        for worker in context.cache.nodes.value.with_role(Role.WORKER):
+            life = worker.current_generation
+            if worker.id < context.worker.me.id and life in context.alive.value:
+                with suppress(RpcFailure):
+                    return await context.fabric.call(
+                        life, request, BackupStatus, timeout_s=timeout_s
+                    )
+        return None
+
+    async def _answer(self, _: Peer, request: GetBackupStatus) -> BackupStatus:
+        if request.after_upload and self.uploader is not None:
+            await self.upload_now()
+        return self.status
+
+    def _begin_uploading(self) -> None:
+        uploader = self.uploader = Uploader(self.context, self._schemas, self._rule_books)
+        spawn = self.context.worker.tasks.spawn
+        # A fault of the backup must not stop the node. The next look begins again.
+        self._uploading = [
+            spawn(TaskKind.PARTITION_PROCESSOR, name, work, partial(self._ended, uploader))
+            for name, work in (
+                ("full backups", uploader.keep_full()),
+                ("uploads", uploader.keep_uploading()),
+            )
+        ]
+
+    def _ended(self, uploader: Uploader, _: asyncio.Task[None]) -> None:
+        if self.uploader is uploader:
+            self._stop_uploading()
+
+    def _stop_uploading(self) -> None:
+        self._heard, self.uploader = self.status, None
+        for task in self._uploading:
+            task.cancel()
+
+    def _measure(self) -> Readings:
+        status = self.status
+        since_ms = self._started_ms if status.restorable_ms is None else status.restorable_ms
+        yield metrics.BACKUP_AGE, max(0, self.context.now_ms() - since_ms) / 1000
+        yield metrics.BACKUP_FAILING, int(status.problem is not None)

@@ -1,0 +1,208 @@
+"""The files of the backups at one destination.
+
+    claim.json                                  the cluster that may write here
+    <fingerprint>/increments/<number>.json      Increment
+    <fingerprint>/records/<number>-<digest>     its records
+    <fingerprint>/metadata/<number>-<kind>-…    versions of the schema and of the rule book
+    <fingerprint>/full/<name>.json              FullBackup; the name begins with a number
+    <fingerprint>/stores/<name>/<partition>-…/  the files of its stores
+
+A manifest is written after its files, and deleted before them. It has their SHA-256, and its own.
+An increment is written only if its number is free, so two uploaders never continue a series in two
+ways. The keys of increments count down, so that a listing begins with the newest.
+
+All methods raise ObjectStoreError. Those that read raise DamagedBackup, and BackupError for a newer
+format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing, closing
+from hashlib import sha256
+from typing import Final, Literal, TypeAlias
+
+from restate_node.roles.worker.snapshots.transfer import (
+    Fill,
+    SnapshotSource,
+    SnapshotTarget,
+    fetch_files,
+    send_files,
+)
+from restate_node.runtime.ports import (
+    IfAbsent,
+    IfMatches,
+    ListedObject,
+    ObjectStore,
+    ObjectStoreError,
+    OpenObjects,
+    PutCondition,
+    StoredObject,
+    Unconditional,
+)
+from restate_node.types.backups import BackupError, Claim, DamagedBackup, FullBackup, Increment
+from restate_node.types.snapshots import SnapshotFile
+from restate_node.wire.backups import decode_manifest, encode_manifest
+
+Folder: TypeAlias = Literal["increments", "records", "metadata", "full", "stores"]
+
+CLAIM_FILE: Final = "claim.json"
+MANIFEST: Final = ".json"
+NUMBER_DIGITS: Final = 12
+NUMBER_MAX: Final = 10**NUMBER_DIGITS - 1
+DIGEST_CHARACTERS: Final = 16
+ARCHIVE_FAILURES: Final = (BackupError, ObjectStoreError)
+
+
+class Archive:
+    """One destination. Its owner closes it."""
+
+    def __init__(self, open_objects: OpenObjects, url: str) -> None:
+        """Does not connect yet. Raises BackupError."""
+        try:
+            self._objects, prefix = open_objects(url)
+        except ValueError as error:
+            raise BackupError(str(error)) from None
+        self.url = url
+        self._prefix = f"{prefix}/" if prefix else ""
+
+    async def claim(self) -> tuple[Claim | None, PutCondition]:
+        """The claim, and the condition under which it may be replaced."""
+        key = self._prefix + CLAIM_FILE
+        if (stored := await _get(self._objects, key)) is None:
+            return None, IfAbsent()
+        return decode_manifest(stored.content, Claim, key), IfMatches(stored.etag)
+
+    async def write_claim(self, claim: Claim, condition: PutCondition) -> None:
+        """Raises PreconditionFailed."""
+        await self._objects.put(self._prefix + CLAIM_FILE, encode_manifest(claim), condition)
+
+    def history(self, fingerprint: int) -> History:
+        return History(self._objects, f"{self._prefix}{fingerprint:016x}", fingerprint)
+
+    async def aclose(self) -> None:
+        await self._objects.close()
+
+
+class History:
+    """The files of one cluster."""
+
+    def __init__(self, objects: ObjectStore, root: str, fingerprint: int) -> None:
+        self.fingerprint = fingerprint
+        self._objects = objects
+        self._root = root
+
+    # ------------------------------------------------------------ manifests
+
+    async def increment(self, number: int) -> Increment:
+        key = self._key("increments", _increment_name(number))
+        found = decode_manifest(await self._manifest(key), Increment, key)
+        if (found.fingerprint, found.number) != (self.fingerprint, number):
+            raise DamagedBackup(f"{key} is the manifest of another increment")
+        return found
+
+    async def write_increment(self, increment: Increment) -> None:
+        """Raises PreconditionFailed if its number is taken."""
+        key = self._key("increments", _increment_name(increment.number))
+        await self._objects.put(key, encode_manifest(increment), IfAbsent())
+
+    async def full(self, name: str) -> FullBackup:
+        key = self._key("full", name + MANIFEST)
+        found = decode_manifest(await self._manifest(key), FullBackup, key)
+        if (found.fingerprint, found.name) != (self.fingerprint, name):
+            raise DamagedBackup(f"{key} is the manifest of another full backup")
+        return found
+
+    async def write_full(self, full: FullBackup) -> None:
+        key = self._key("full", full.name + MANIFEST)
+        await self._objects.put(key, encode_manifest(full), Unconditional())
+
+    # ------------------------------------------------------------ files
+
+    async def write_file(self, folder: Folder, file: SnapshotFile, content: bytes) -> None:
+        """Write a file that `described` has named."""
+        with closing(piece for piece in (content,)) as pieces:
+            await self._objects.upload(self._key(folder, file.name), pieces)
+
+    async def read_file(self, folder: Folder, file: SnapshotFile) -> bytes:
+        target = _InMemory()
+        await self._fetch(self._key(folder), [file], target)
+        return bytes(target.content)
+
+    async def write_store(self, directory: str, source: SnapshotSource) -> tuple[SnapshotFile, ...]:
+        """Raises SnapshotError, and StoreError."""
+        return await send_files(self._objects, self._key("stores", directory), source)
+
+    async def read_store(
+        self, directory: str, files: Iterable[SnapshotFile], target: SnapshotTarget
+    ) -> None:
+        await self._fetch(self._key("stores", directory), files, target)
+
+    async def names(self, folder: Folder, prefix: str = "") -> AsyncGenerator[ListedObject]:
+        """The files of a folder, with keys that are relative to it."""
+        above = self._key(folder, "")
+        async with aclosing(self._objects.list_objects(above + prefix)) as listed:
+            async for one in listed:
+                yield ListedObject(one.key.removeprefix(above), one.size_bytes)
+
+    async def delete(self, folder: Folder, name: str) -> None:
+        await self._objects.delete(self._key(folder, name))
+
+    # ------------------------------------------------------------ inside
+
+    async def _manifest(self, key: str) -> bytes:
+        if (stored := await _get(self._objects, key)) is None:
+            raise DamagedBackup(f"{key} is missing")
+        return stored.content
+
+    async def _fetch(self, key: str, files: Iterable[SnapshotFile], target: SnapshotTarget) -> None:
+        found = await fetch_files(self._objects, key, list(files), target, manifest="its manifest")
+        if found:
+            raise DamagedBackup(f"{key}/{found[0]}")
+
+    def _key(self, folder: Folder, *below: str) -> str:
+        return "/".join((self._root, folder, *below))
+
+
+class _InMemory:
+    """The target for one small file."""
+
+    def __init__(self) -> None:
+        self.content = bytearray()
+
+    async def write(self, name: str, fill: Fill) -> None:
+        await self.clear()
+        await fill(self.content.extend)
+
+    async def clear(self) -> None:
+        self.content.clear()
+
+
+def described(stem: str, content: bytes) -> SnapshotFile:
+    """A file whose name ends with its digest, so that no other content ever replaces it."""
+    digest = sha256(content).hexdigest()
+    return SnapshotFile(f"{stem}-{digest[:DIGEST_CHARACTERS]}", len(content), digest)
+
+
+def number_text(number: int) -> str:
+    """The beginning of a name."""
+    return f"{number:0{NUMBER_DIGITS}}"
+
+
+def number_in(folder: Folder, name: str) -> int | None:
+    """The number of the increment with which a name begins. None for a file that is not ours."""
+    digits = name[:NUMBER_DIGITS]
+    if not (len(digits) == NUMBER_DIGITS and digits.isascii() and digits.isdecimal()):
+        return None
+    return NUMBER_MAX - int(digits) if folder == "increments" else int(digits)
+
+
+def _increment_name(number: int) -> str:
+    return number_text(NUMBER_MAX - number) + MANIFEST
+
+
+async def _get(objects: ObjectStore, key: str) -> StoredObject | None:
+    try:
+        return await objects.get(key)
+    except ValueError:
+        raise DamagedBackup(f"{key} is damaged: it is too large for a manifest") from None

@@ -1,0 +1,206 @@
+"""One round of the uploader: the new records of all logs become an increment.
+
+    time ─▶ newest chains ─▶ tails ─▶ records ─▶ files ─▶ schema, rules ─▶ manifest
+
+The order matters. With chains from after the time, the tails lie above all records that were
+committed by then. With a schema from after the records, it has each deployment that they name.
+
+A log that cannot be read does not delay the others: the increment is not whole, and the next round
+continues. Readers deliver only committed records, so any node may upload at any time.
+
+Drives `protocol.backup.series`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+import structlog
+
+from restate_node.bifrost.errors import LogError, UnknownLog
+from restate_node.cluster.metadata_cache import KEY_OF
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.protocol.backup.series import SeriesEnds, new_records, position_after
+from restate_node.protocol.log.read_cursor import RecordRun
+from restate_node.roles.worker.backup.archive import described, number_text
+from restate_node.roles.worker.backup.context import BackupContext
+from restate_node.roles.worker.backup.versions import Versions
+from restate_node.roles.worker.snapshots.transfer import side_by_side
+from restate_node.runtime.steps import run_steps
+from restate_node.types.backups import ArchivedRun, BackupError, Increment, Position, Positions
+from restate_node.types.ids import PartitionId
+from restate_node.types.log.offsets import INVALID_LSN, OLDEST_LSN, Lsn
+from restate_node.types.log.records import cut
+from restate_node.types.metadata import MetadataKind
+from restate_node.types.partitions import Partition
+from restate_node.types.snapshots import SnapshotFile
+from restate_node.wire.backups import encode_runs
+from restate_node.wire.storage_codec import CodecError
+
+logger = structlog.get_logger(__name__)
+
+READ_BYTES_MAX: Final = 256 * 1024
+FILE_BYTES: Final = 4 * 1024 * 1024
+FILES_MAX: Final = 64
+"""After an outage, a failure repeats at most this much."""
+ANSWER_S_MAX: Final = 3.0
+"""For a tail. A round that needs longer is better repeated."""
+READ_S_MAX: Final = 10.0
+
+
+class Round:
+    """Used once."""
+
+    def __init__(
+        self, context: BackupContext, schemas: Versions, rule_books: Versions, number: int
+    ) -> None:
+        self.shortfall: str | None = None
+        """Why the increment is not whole."""
+        self.has_more = False
+        """It has reached its size limit."""
+        self._context = context
+        self._schemas = schemas
+        self._rule_books = rule_books
+        self._number = number
+        self._partitions = list(context.cache.partition_table.value.partitions.values())
+        self._ends: dict[PartitionId, Lsn] = {}
+        """The last record of each log that has answered."""
+        self._has_newest_chains = False
+        self._positions: Positions = {}
+        self._runs: list[ArchivedRun] = []
+        self._run_bytes = 0
+        self._files: list[SnapshotFile] = []
+
+    async def write(self, former: Increment | None, *, renews_metadata: bool) -> Increment:
+        """Raises BackupError, ObjectStoreError. If cancelled, the increment may exist."""
+        began_ms = self._context.now_ms()
+        await self._refresh(MetadataKind.LOGS)
+        self._has_newest_chains = self.shortfall is None
+        await side_by_side(self._partitions, self._find_end)
+        series = await self._continue(former)
+        await self._refresh(MetadataKind.SCHEMA)
+        await self._refresh_rules()
+        continued = former if former is not None and former.series == series else None
+        schemas, books = (continued.schemas, continued.rule_books) if continued else (None, None)
+        schemas = await self._schemas.upload(self._number, schemas, again=renews_metadata)
+        books = await self._rule_books.upload(self._number, books, again=renews_metadata)
+        # Times never go back, even if the clock of a former uploader was ahead.
+        complete_ms, written_ms = (former.complete_ms, former.written_ms) if former else (0, 0)
+        is_whole = self.shortfall is None
+        increment = Increment(
+            fingerprint=self._context.cache.fingerprint,
+            number=self._number,
+            series=series,
+            is_whole=is_whole,
+            complete_ms=max(complete_ms, began_ms) if is_whole else complete_ms,
+            written_ms=max(written_ms, self._context.now_ms()),
+            positions=self._positions,
+            files=tuple(self._files),
+            schemas=schemas,
+            rule_books=books,
+        )
+        await self._context.history.write_increment(increment)
+        return increment
+
+    # ------------------------------------------------------------ logs
+
+    async def _find_end(self, partition: Partition) -> None:
+        try:
+            async with asyncio.timeout(ANSWER_S_MAX):
+                found = await self._context.log.find_tail(partition.log_id)
+            self._ends[partition.id] = Lsn(found.tail.lsn - 1)
+        except UnknownLog:
+            self._ends[partition.id] = INVALID_LSN
+        except (LogError, TimeoutError) as error:
+            self._fall_short(f"the tail of log {partition.log_id} is not known", error)
+
+    async def _continue(self, former: Increment | None) -> int:
+        """Upload the records after the former increment, or begin a series. Returns the series."""
+        if former is not None:
+            try:
+                self._positions = dict(former.positions)
+                await self._upload_records()
+                return former.series
+            except SeriesEnds as reason:
+                logger.warning("backup has a gap; a full backup follows", reason=str(reason))
+        if len(self._ends) < len(self._partitions):
+            raise BackupError(f"the backup cannot begin: {self.shortfall}")
+        self._files = []
+        await side_by_side(self._partitions, self._begin_at_end)
+        return self._number
+
+    async def _begin_at_end(self, partition: Partition) -> None:
+        end = self._ends[partition.id]
+        self._positions[partition.id] = Position(end)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ANSWER_S_MAX):
+                found = await self._context.log.reader(partition.log_id, end).next(1) if end else ()
+            if found and isinstance(run := found[0], RecordRun):
+                self._positions[partition.id] = position_after(RecordRun(end, cut(run.batch, 0, 1)))
+
+    async def _upload_records(self) -> None:
+        # Each round begins with another log, so that a long backlog delays none of them for good.
+        first = self._number % len(self._partitions)
+        for partition in self._partitions[first:] + self._partitions[:first]:
+            try:
+                await self._read(partition)
+            except SeriesEnds as what:
+                raise SeriesEnds(f"log {partition.log_id} {what}") from None
+            except TimeoutError as error:
+                self._fall_short(f"log {partition.log_id} cannot be read", error)
+        await self._upload_file()
+
+    async def _read(self, partition: Partition) -> None:
+        known = self._positions[partition.id]
+        end = self._ends.get(partition.id, known.lsn)
+        if end < known.lsn and self._has_newest_chains:
+            raise SeriesEnds("is shorter than what was uploaded")
+        if end <= known.lsn:
+            return
+        reader = self._context.log.reader(partition.log_id, max(known.lsn, OLDEST_LSN))
+        while reader.position <= end:
+            if len(self._files) >= FILES_MAX:
+                self.has_more, self.shortfall = True, "the upload is catching up"
+                return
+            async with asyncio.timeout(READ_S_MAX):
+                deliveries = await reader.next(READ_BYTES_MAX)
+            if runs := list(filter(None, (new_records(known, one) for one in deliveries))):
+                self._runs += [ArchivedRun(partition.id, run.first, run.batch) for run in runs]
+                self._run_bytes += sum(len(run.batch.body) for run in runs)
+                self._positions[partition.id] = position_after(runs[-1])
+            await (self._upload_file() if self._run_bytes >= FILE_BYTES else asyncio.sleep(0))
+
+    async def _upload_file(self) -> None:
+        runs, self._runs, self._run_bytes = self._runs, [], 0
+
+        def encode() -> tuple[SnapshotFile, bytes]:
+            content = encode_runs(runs)
+            return described(number_text(self._number), content), content
+
+        if runs:
+            file, content = await self._context.worker.disk.in_thread(encode)
+            await self._context.history.write_file("records", file, content)
+            self._files.append(file)
+
+    # ------------------------------------------------------------ metadata
+
+    async def _refresh(self, kind: MetadataKind) -> None:
+        """Bring the cache up to what the metadata store has now."""
+        client, cache = self._context.worker.metadata, self._context.cache
+        try:
+            version = await client.get_version(KEY_OF[kind], timeout_s=ANSWER_S_MAX) or 0
+            if version > cache.version_of(kind) and (found := await client.get(KEY_OF[kind])):
+                await run_steps(cache.install_in_steps(kind, found.data))
+        except (MetadataError, CodecError) as error:
+            self._fall_short("the metadata cannot be read", error)
+
+    async def _refresh_rules(self) -> None:
+        """A partition with newer rules than those of a restore takes the older ones again."""
+        if self.shortfall is None:
+            with suppress(MetadataError, CodecError):
+                await self._context.worker.rules.read()
+
+    def _fall_short(self, what: str, error: Exception) -> None:
+        self.shortfall = f"{what}: {str(error) or 'no answer'}"

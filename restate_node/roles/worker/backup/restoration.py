@@ -1,0 +1,191 @@
+"""Makes the stores and the metadata of a new cluster from a backup. It changes nothing but its own
+directory; `node.restoring` founds the cluster.
+
+    catalog ─▶ full backup ─▶ cut ─▶ stores at the cut ─▶ [split] ─▶ schema and rules of that time
+                    ▲           │ a store is damaged
+                    └─ earlier ─┘
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import AsyncExitStack, aclosing
+from dataclasses import dataclass, field
+
+from restate_node.protocol.backup.outlook import add_outlook
+from restate_node.protocol.backup.ranges import Base, Catalog
+from restate_node.protocol.backup.split import children_of
+from restate_node.protocol.backup.window import Window, versions_from
+from restate_node.protocol.partition import tables
+from restate_node.roles.worker.backup.archive import Archive, History
+from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
+from restate_node.roles.worker.backup.reconstruction import Reconstruction, Workshop
+from restate_node.roles.worker.backup.splitting import deliver_outboxes, divide
+from restate_node.runtime.steps import run_steps
+from restate_node.types.backups import BackupError, DamagedBackup
+from restate_node.types.execution.schema import Schema
+from restate_node.types.ids import PartitionId
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.backups import Outlook, RestoreOrder
+from restate_node.types.partitions import PARTITIONS_MAX, Partition
+from restate_node.wire.schema import KnownServices, decode_schema_in_steps
+from restate_node.wire.storage_codec import CodecError
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredStore:
+    """A closed store. The log of its partition begins after `applied`."""
+
+    partition: Partition
+    path: str
+    applied: Lsn
+
+
+@dataclass(slots=True)
+class Restored:
+    """What a new cluster begins with."""
+
+    base: Base
+    at_ms: int
+    records: int = 0
+    stores: list[RestoredStore] = field(default_factory=list[RestoredStore])
+    schema: bytes | None = None
+    rule_book: bytes | None = None
+    outlook: Outlook = field(default_factory=Outlook)
+    warnings: list[str] = field(default_factory=list[str])
+
+
+async def restore(
+    archive: Archive, catalog: Catalog, order: RestoreOrder, workshop: Workshop, now_ms: int
+) -> Restored:
+    """Raises `reconstruction.FAILURES`."""
+    passed_over: list[str] = []
+    for base in catalog.bases_for(order.to_ms):
+        factor = _factor(len(base.full.stores), order.partitions)
+        await workshop.disk.discard(workshop.path)
+        largest_bytes = max(copy.size_bytes for copy in base.full.stores)
+        workshop.check_space(base.full.size_bytes + (largest_bytes if factor > 1 else 0))
+        history = archive.history(base.full.fingerprint)
+        try:
+            restored = await _Restoration(history, base, workshop, now_ms).run(order.to_ms, factor)
+        except DamagedBackup as damage:
+            passed_over.append(str(damage))
+            continue
+        restored.warnings += [f"an earlier full backup was used: {one}" for one in passed_over]
+        restored.warnings += [f"a full backup was ignored: {one}" for one in catalog.damaged_fulls]
+        if order.to_ms is None and catalog.current is None and catalog.head is not None:
+            restored.warnings.append("the cluster ran longer, but no full backup followed its gap")
+        return restored
+    raise BackupError(f"{passed_over[0]}; no earlier full backup can replace it")
+
+
+def _factor(former: int, wanted: int | None) -> int:
+    if wanted is not None and (wanted % former or not former <= wanted <= PARTITIONS_MAX):
+        raise BackupError(
+            f"the backup has {former} partitions, so it cannot be restored to {wanted}: choose a "
+            f"multiple of {former}"
+        )
+    return (wanted or former) // former
+
+
+class _Restoration:
+    """From one full backup."""
+
+    def __init__(self, history: History, base: Base, workshop: Workshop, now_ms: int) -> None:
+        self._history = history
+        self._workshop = workshop
+        self._now_ms = now_ms
+        self._result = Restored(base, base.times.to_ms)
+
+    async def run(self, at_ms: int | None, factor: int) -> Restored:
+        result = self._result
+        async with aclosing(Reconstruction(self._history, result.base, self._workshop)) as former:
+            window, cut = await former.find_cut(at_ms, keeps_stores=True)
+            await self._reach(former, cut)
+        if factor > 1:
+            await self._split(former, factor)
+        await self._choose_schema(window, former.named)
+        rule_book, _ = versions_from(window.rule_books.values(), at_ms)
+        if rule_book is not None:
+            result.rule_book = await self._history.read_file("metadata", rule_book.file)
+        result.at_ms, result.records = at_ms or result.at_ms, former.records
+        result.warnings += [f"a damaged file was not needed: {one}" for one in former.damages]
+        return result
+
+    # ------------------------------------------------------------ stores
+
+    async def _reach(self, former: Reconstruction, cut: dict[PartitionId, Lsn]) -> None:
+        workshop = self._workshop
+        workshop.progress.begin("reaching the cut", len(cut))
+        for number, partition in former.table.partitions.items():
+            async with opened(workshop.disk, former.path_of(number), partition) as offline:
+                await former.reach_cut(offline, cut[number])
+                await offline.commit()
+                offline.rows.put(tables.without_former_cluster(number))
+                await self._finish(offline, former.path_of(number))
+            workshop.progress.done += 1
+
+    async def _finish(self, offline: OfflineStore, path: str) -> None:
+        await offline.commit()
+        await run_steps(add_outlook(self._result.outlook, offline.rows, self._now_ms))
+        self._result.stores.append(RestoredStore(offline.partition, path, offline.applied))
+
+    async def _split(self, former: Reconstruction, factor: int) -> None:
+        disk, progress = self._workshop.disk, self._workshop.progress
+        parents, self._result.stores = self._result.stores, []
+        self._result.outlook = Outlook()
+        progress.begin("splitting partitions", len(parents))
+        async with AsyncExitStack() as stack:
+            stores = await self._open_all(stack, ((one.partition, one.path) for one in parents))
+            await deliver_outboxes(former.table, stores)
+        for parent in parents:
+            paths = {
+                child: f"{self._workshop.path}/children/{child.id}"
+                for child in children_of(parent.partition, factor)
+            }
+            async with AsyncExitStack() as stack:
+                source = await stack.enter_async_context(
+                    opened(disk, parent.path, parent.partition)
+                )
+                children = await self._open_all(stack, paths.items())
+                await divide(source, children)
+                for child in children.values():
+                    await self._finish(child, paths[child.partition])
+            await disk.discard(parent.path)
+            progress.done += 1
+
+    async def _open_all(
+        self, stack: AsyncExitStack, paths: Iterable[tuple[Partition, str]]
+    ) -> dict[PartitionId, OfflineStore]:
+        stores: dict[PartitionId, OfflineStore] = {}
+        for partition, path in paths:
+            opening = opened(self._workshop.disk, path, partition)
+            stores[partition.id] = await stack.enter_async_context(opening)
+            await asyncio.sleep(0)
+        return stores
+
+    # ------------------------------------------------------------ schema
+
+    async def _choose_schema(self, window: Window, named: set[str]) -> None:
+        """The schema of the restored time. The uploader learns of a version a moment after other
+        nodes, so a later one is taken if the records before the cut have used it already.
+        """
+        current, later = versions_from(window.schemas.values(), window.at_ms)
+        missing = set(named)
+        for version in [*filter(None, [current]), *later]:
+            if version is not current and not missing:
+                return
+            blob = await self._history.read_file("metadata", version.file)
+            schema = await _decoded(blob)
+            names = {*schema.deployments, *schema.service_names()}
+            if version is current or names & missing:
+                self._result.schema, missing = blob, missing - names
+                self._result.outlook.deployments = len(schema.deployments)
+
+
+async def _decoded(blob: bytes) -> Schema:
+    try:
+        return await run_steps(decode_schema_in_steps(blob, KnownServices()))
+    except CodecError as error:
+        raise BackupError(f"the schema in the backup cannot be read: {error}") from None

@@ -1,0 +1,145 @@
+"""The records of a series on the local disk, sorted by partition and LSN.
+
+An increment has records of all logs, but partitions are replayed one after the other. So each file
+is downloaded once, into a store that needs no memory for its size.
+
+A damaged file is only noted. A restore fails when it needs one of its records.
+
+Drives `protocol.backup.window`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import msgspec
+
+from restate_node.protocol.backup.ranges import Base, advice_to_stop_at
+from restate_node.protocol.backup.window import Window
+from restate_node.roles.worker.backup.archive import History
+from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S
+from restate_node.roles.worker.snapshots.transfer import side_by_side
+from restate_node.runtime.ports import Disk, StoreBusy, StoreOptions
+from restate_node.types.backups import ArchivedRun, BackupError, DamagedBackup, Increment, Progress
+from restate_node.types.ids import PartitionId
+from restate_node.types.log import records
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.snapshots import SnapshotFile
+from restate_node.wire.backups import decode_runs
+
+FAMILY: Final = "runs"
+INCREMENTS_AT_ONCE: Final = 16
+DAMAGES_MAX: Final = 100
+DAMAGES_SHOWN_MAX: Final = 3
+SCAN_ROWS_MAX: Final = 64
+
+_KEY: Final = struct.Struct(">IQ")
+"""A partition, and the last LSN of a run."""
+
+
+class Spool:
+    """Its owner closes it. Methods raise StoreError."""
+
+    def __init__(self, disk: Disk, path: str, history: History) -> None:
+        self.damages: list[str] = []
+        self._disk = disk
+        self._history = history
+        self._store = disk.open_store(path, StoreOptions((FAMILY,), write_ahead_log=False))
+        self._last_good: Increment | None = None
+        self._full_last = 0
+
+    async def fill(self, base: Base, at_ms: int | None, progress: Progress) -> Window:
+        """Download what a restore to that time needs. Raises BackupError, ObjectStoreError."""
+        window, self._full_last = Window(base.full, at_ms), base.full.last
+        numbers = range(base.full.first, base.end.number + 1)
+        progress.begin("downloading records", len(numbers))
+        for start in numbers[::INCREMENTS_AT_ONCE]:
+            for increment in await self._download(numbers, start):
+                if isinstance(increment, DamagedBackup):
+                    self._note(increment)
+                elif not window.has_reached_time:
+                    window.add(increment)
+                    self._last_good = self._last_good if self.damages else increment
+                progress.done += 1
+            if window.has_reached_time:
+                return window
+        if not window.is_anchored:
+            raise self._missing("the increments that complete the full backup are missing")
+        return window
+
+    def records(
+        self, partition: PartitionId, after: Lsn, last: Lsn
+    ) -> Iterator[tuple[Lsn, memoryview]]:
+        """The records of a log in order. Raises BackupError at the first one that is missing."""
+        following, end = after + 1, _KEY.pack(partition + 1, 0)
+        while following <= last:
+            start = _KEY.pack(partition, following)
+            rows = self._store.scan(FAMILY, start, end, rows_max=SCAN_ROWS_MAX, cached=False)
+            runs = [msgspec.msgpack.decode(row, type=ArchivedRun) for _, row in rows]
+            if not runs or runs[0].first > following:
+                raise self._missing(f"record {following} of partition {partition} is missing")
+            for run in runs:
+                for lsn, record in enumerate(records.iterate(run.batch.body), run.first):
+                    if lsn == following <= last:
+                        yield Lsn(lsn), record
+                        following += 1
+
+    async def aclose(self) -> None:
+        await self._store.close()
+
+    async def _download(self, numbers: range, start: int) -> list[Increment | DamagedBackup]:
+        """Some increments in order. Their records are in the store, as far as they are intact."""
+        found: dict[int, list[Increment | DamagedBackup]] = {}
+
+        async def download(number: int) -> None:
+            outcomes = found[number] = []
+            try:
+                increment = await self._history.increment(number)
+            except DamagedBackup as damage:
+                outcomes.append(damage)
+                return
+            for file in increment.files:
+                try:
+                    await self._add(file)
+                except DamagedBackup as damage:
+                    outcomes.append(damage)
+            outcomes.append(increment)
+
+        await side_by_side(range(start, min(start + INCREMENTS_AT_ONCE, numbers.stop)), download)
+        return [outcome for number in sorted(found) for outcome in found[number]]
+
+    async def _add(self, file: SnapshotFile) -> None:
+        content = await self._history.read_file("records", file)
+        runs = await self._disk.in_thread(lambda: decode_runs(content, file.name))
+
+        def write() -> None:
+            batch = self._store.batch()
+            for run in runs:
+                batch.put(FAMILY, _KEY.pack(run.partition, run.last), msgspec.msgpack.encode(run))
+            self._store.write(batch)
+
+        await when_not_busy(write)
+
+    def _note(self, damage: DamagedBackup) -> None:
+        if len(self.damages) < DAMAGES_MAX:
+            self.damages.append(str(damage))
+
+    def _missing(self, what: str) -> BackupError:
+        """No DamagedBackup, because an earlier full backup would need the same records."""
+        good = self._last_good
+        has_time = good is not None and good.number > self._full_last
+        advice = f"; {advice_to_stop_at(good)}" if good is not None and has_time else ""
+        causes = ", ".join(self.damages[:DAMAGES_SHOWN_MAX]) or "no increment has it"
+        return BackupError(f"{what}: {causes}{advice}")
+
+
+async def when_not_busy(write: Callable[[], None]) -> None:
+    """Repeat a write until the store takes it."""
+    while True:
+        try:
+            return write()
+        except StoreBusy:
+            await asyncio.sleep(BUSY_PAUSE_S)
