@@ -49,7 +49,7 @@ def _parser() -> argparse.ArgumentParser:
         description="A cluster of real nodes in one process: time, chance and faults from a seed.",
     )
     parser.add_argument("--seed", type=int, default=1, help="the run to make (default 1)")
-    parser.add_argument("--seeds", type=_range, metavar="A-B", help="all runs from A to B")
+    parser.add_argument("--seeds", type=seed_range, metavar="A-B", help="all runs from A to B")
     parser.add_argument("--until", type=float, metavar="SECONDS", help="virtual time with faults")
     parser.add_argument("--steps", type=int, metavar="N", help="give a run up after so many steps")
     parser.add_argument("--quiet", action="store_true", help="no faults at all")
@@ -63,7 +63,8 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _range(text: str) -> range:
+def seed_range(text: str) -> range:
+    """Parse `7` or `1-50`."""
     first, _, last = text.partition("-")
     try:
         seeds = range(int(first), int(last or first) + 1)

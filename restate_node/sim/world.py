@@ -72,6 +72,8 @@ class WorldOptions:
     partitions: int = 2
     scenario: Scenario = PLAIN
     formation: Formation | None = None
+    changed: Callable[[NodeOptions], NodeOptions] = lambda options: options
+    """Changes the options of each node."""
 
     @property
     def forms(self) -> Formation:
@@ -338,8 +340,10 @@ class World:
             objects=self.bucket.mount(incarnation) if self.options.scenario.snapshots else None,
             services=self.services.mount(incarnation),
             processes=machine.processes,
+            open_backup=lambda url: (self.bucket.mount(incarnation), url.rpartition("/")[2]),
         )
-        options = resolve(node_options(machine.name, self.options), machine.name)
+        plain = node_options(machine.name, self.options)
+        options = resolve(self.options.changed(plain), machine.name)
         node = machine.node = Node(options, ports, machine.name)
         return node
 

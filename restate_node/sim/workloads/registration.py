@@ -67,19 +67,20 @@ def schema(load: Load) -> Schema:
     of_programs = replace(overrides, journal_retention_ms=kept_ms)
     objects, programs = load.versions
     deployments = (
-        _deployment("dp_objects", OBJECTS, objects, _OBJECTS, overrides),
-        _deployment("dp_programs", PROGRAMS, programs, _PROGRAMS, of_programs),
+        deployment_of("dp_objects", OBJECTS, objects, _OBJECTS, overrides),
+        deployment_of("dp_programs", PROGRAMS, programs, _PROGRAMS, of_programs),
     )
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
 
 
-def _deployment(
+def deployment_of(
     name: str,
     uri: str,
     version_max: int,
     services: dict[str, dict[str, TargetKind]],
-    overrides: Overrides,
+    overrides: Overrides = _OVERRIDES,
 ) -> Deployment:
+    """A deployment with these services, each with the kinds of its handlers."""
     return Deployment(
         id=name,
         uri=uri,

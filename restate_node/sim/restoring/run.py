@@ -1,0 +1,259 @@
+"""One seed: a cluster works under faults and is lost, and new nodes restore it.
+
+    first full backup ─▶ transfers, faults ─▶ all machines lost ─▶ verify ─▶ restore, with faults
+                      ─▶ on hold ─▶ release ─▶ idle: check ─▶ clients repeat all ─▶ idle: check
+
+B1  each transfer is booked once on both accounts, or on none: the sum holds
+B2  it is there if it was acknowledged before the restored time, and not if it came after it
+B3  the backup verifies, has no gap, and after a quiet end lacks only the last seconds
+B4  the restored cluster has all replicas, runs nothing on hold, and then completes all calls
+B5  at further random times, the restored stores have lost and invented no message
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from restate_node.protocol.backup.ranges import Catalog
+from restate_node.protocol.partition import value_table
+from restate_node.roles.worker.backup.archive import Archive
+from restate_node.roles.worker.backup.catalog import find_catalog
+from restate_node.roles.worker.backup.reconstruction import FAILURES, Workshop
+from restate_node.roles.worker.backup.restoration import restore
+from restate_node.roles.worker.backup.verification import verify
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.simulated.disk import SimDisk
+from restate_node.runtime.simulated.hosts import Death, SimClock
+from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed, simulate
+from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.runtime.simulated.objects import ObjectFaults
+from restate_node.runtime.simulated.substitution import Substitution, replaced, substituted
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Sink, Timeline
+from restate_node.sim.restoring.bank import Bank, idle_stores
+from restate_node.sim.restoring.messages import wrong_messages
+from restate_node.sim.restoring.site import (
+    BACKUP,
+    URL,
+    NodeDied,
+    NotReached,
+    Site,
+    SiteOptions,
+    until,
+)
+from restate_node.sim.scenario import Pace
+from restate_node.sim.world import CLOCK_SKEW_MS_MAX
+from restate_node.types.backups import Progress
+from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
+from restate_node.wire import service_pieces
+
+PACE: Final = Pace(flush=0.5, durability=0.3)
+"""Logs are trimmed within a second or two."""
+TRANSFER_PAUSE_SECONDS: Final = 0.1
+FAULTS: Final = 2
+FAULT_SECONDS_MAX: Final = 2.0
+QUIET_SECONDS: Final = 1.5
+FURTHER_CUTS: Final = 6
+RESTORES_MAX: Final = 30
+FINDINGS_MAX: Final = 10
+TOLERANCE_MS: Final = 2 * CLOCK_SKEW_MS_MAX
+LOST_MS_MAX: Final = 5 * BACKUP.upload_interval_ms
+BUCKET_FAULTS: Final = ObjectFaults(0.1, 0.1, 0.05, 0.05)
+READ_FAULTS: Final = ObjectFaults(cut_probability=0.03, short_probability=0.03)
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """Without findings, all invariants hold."""
+
+    findings: tuple[str, ...]
+    summary: RestoreSummary | None
+    transfers: int
+    trace_hash: str
+
+
+class Stage:
+    """What the runs of the simulator and the tests of single cases share."""
+
+    def __init__(self, loop: SimLoop, sink: Sink | None = None) -> None:
+        self.loop = loop
+        self.findings: list[str] = []
+        self.timeline = Timeline(loop.trace, sink)
+        self.rng = loop.streams.stream("restoring")
+        self.clock = SimClock(loop)
+        self._recorder = Recorder(loop, self.timeline)
+        self._operator = loop.boot("operator")
+
+    def site(self, options: SiteOptions, beside: Site | None = None) -> Site:
+        """Start the nodes of a cluster."""
+        site = Site(self.loop, options, self._recorder, self.findings.append, beside)
+        site.start()
+        return site
+
+    def logged(self, who: str, level: str, text: str) -> None:
+        """A log line of a node."""
+        self.timeline.add(self.loop.time(), who, level, text)
+        if level in ("error", "critical", "exception"):
+            self.findings.append(f"{who} logged an ERROR: {text}")
+
+    def archive(self, site: Site) -> Archive:
+        """The backup, as an operator's machine reads it."""
+        objects = site.world.bucket.mount(self._operator)
+        return Archive(lambda url: (objects, url.rpartition("/")[2]), URL)
+
+    async def problems(self, site: Site) -> list[str]:
+        """What `restatectl backup verify --from` finds."""
+        return (await verify(self.archive(site), self.workshop())).problems
+
+    def workshop(self) -> Workshop:
+        """An empty directory on the operator's machine."""
+        disk = SimDisk(SimMedium("operator", self.rng), self._operator)
+        return Workshop(disk, "replay", Progress())
+
+
+class _Run(Stage):
+    summary: RestoreSummary | None = None
+    transfers = 0
+
+    async def main(self) -> None:
+        partitions = self.rng.choice((2, 3, 4))
+        old = self.site(SiteOptions(("n1", "n2", "n3"), partitions))
+        bank = Bank(old, self.loop.streams.stream("bank"), self.findings)
+        await until(lambda: old.has_replicas(2), "the cluster starts")
+        await bank.open(old)
+        catalog = await self._work_and_fail(old, bank)
+        self.transfers = len(bank.transfers)
+        for _ in range(FURTHER_CUTS):
+            await self._check_cut(self.archive(old), catalog)
+        hosts = self.rng.choice((("m1",), ("m1", "m2"), ("m1", "m2", "m3")))
+        new = self.site(SiteOptions(hosts), beside=old)
+        times = catalog.ranges()[-1]
+        to_ms = self.rng.choice((None, *(self.rng.randint(times.from_ms, times.to_ms),) * 3))
+        order = RestoreOrder(URL, to_ms, partitions * self.rng.choice((1, 1, 1, 2, 3)))
+        self.summary = await self._restore(new, order)
+        await self._check_hold(new, bank)
+        at_ms = self.summary.restored_ms
+        await self._check(new, bank, at_ms - TOLERANCE_MS, (to_ms or inf) + TOLERANCE_MS)
+        await self._repeat_some(new, bank)
+
+    async def _work_and_fail(self, site: Site, bank: Bank) -> Catalog:
+        busy = asyncio.ensure_future(bank.keep_busy(site, TRANSFER_PAUSE_SECONDS))
+        await until(lambda: site.agent.status.restorable_ms, "the first full backup")
+        for _ in range(FAULTS):
+            site.world.heal()
+            await asyncio.sleep(self.rng.uniform(0, FAULT_SECONDS_MAX / 4))
+            self._strike(site)
+            await asyncio.sleep(self.rng.uniform(0, FAULT_SECONDS_MAX))
+        if ends_quietly := self.rng.random() < 0.5:
+            site.world.heal()
+            await until(lambda: site.has_replicas(2), "the cluster recovers")
+            await asyncio.sleep(QUIET_SECONDS)
+        site.lose()
+        busy.cancel()
+        site.world.bucket.faults, site.world.bucket.outage = ObjectFaults(), False
+        lost_ms, catalog = self.clock.unix_ms(), await find_catalog(self.archive(site))
+        self.findings += [f"B3 violated: {problem}" for problem in await self.problems(site)]
+        if catalog.gaps():
+            self.findings.append(f"B3 violated: the backup has the gaps {catalog.gaps()}")
+        if ends_quietly and (age_ms := lost_ms - catalog.ranges()[-1].to_ms) > LOST_MS_MAX:
+            self.findings.append(f"B3 violated: the last {age_ms} ms are not in the backup")
+        return catalog
+
+    async def _check_cut(self, archive: Archive, catalog: Catalog) -> None:
+        times, workshop = catalog.ranges()[-1], self.workshop()
+        order = RestoreOrder(URL, self.rng.randint(times.from_ms, times.to_ms))
+        restored = await restore(archive, catalog, order, workshop, self.clock.unix_ms())
+        stores = {
+            one.partition.id: await PartitionStore.open(workshop.disk, one.partition.id, one.path)
+            for one in restored.stores
+        }
+        self.findings += wrong_messages(stores)
+
+    def _strike(self, site: Site) -> None:
+        world, host = site.world, self.rng.choice(("n1", *site.world.hosts))
+        fault = self.rng.choice(("kill", "power", "freeze", "isolation", "outage", "errors"))
+        self.timeline.add(self.loop.time(), "nemesis", "fault", f"{fault} {host}")
+        match fault:
+            case "kill" | "power":
+                world.crash(host, Death.KILLED if fault == "kill" else Death.POWER_LOST)
+            case "freeze":
+                world.pause(host)
+            case "isolation":
+                world.network.partition([[host], [one for one in world.hosts if one != host]])
+            case "outage":
+                world.bucket.outage = True
+            case _:
+                world.bucket.faults = BUCKET_FAULTS
+
+    async def _restore(self, site: Site, order: RestoreOrder) -> RestoreSummary:
+        """The operator repeats the command until it succeeds. The founder may die at any moment."""
+        world, founder, reason = site.world, site.world.hosts[0], ""
+        world.bucket.faults = READ_FAULTS
+        if self.rng.random() < 0.5:
+            dies_after = self.rng.uniform(0, 3)
+            world.later(dies_after, lambda: world.crash(founder, Death.POWER_LOST))
+            world.later(dies_after + 0.2, lambda: world.start(founder))
+        for _ in range(RESTORES_MAX):
+            try:
+                return await site.restore(order)
+            except (NodeDied, *FAILURES) as error:
+                reason = f"{type(error).__name__}: {error}"
+                self.timeline.add(self.loop.time(), "operator", "refused", reason)
+                await asyncio.sleep(0.3)
+        raise NotReached(f"the restore fails: {reason}")
+
+    async def _check_hold(self, site: Site, bank: Bank) -> None:
+        attempts, copies = bank.attempts, min(2, len(site.world.hosts))
+        await until(
+            lambda: site.has_replicas(copies), "the restored partitions have their replicas"
+        )
+        if bank.attempts != attempts:
+            self.findings.append("B4 violated: a handler has run while the cluster was on hold")
+        await site.release()
+
+    async def _check(self, site: Site, bank: Bank, needed_ms: float, absent_ms: float) -> None:
+        self.findings += bank.wrong_bookings(await idle_stores(site), needed_ms, absent_ms)
+
+    async def _repeat_some(self, site: Site, bank: Bank) -> None:
+        """Idempotency keys hold, and lost transfers can be made again."""
+        repeated = self.rng.sample(bank.transfers, min(12, len(bank.transfers)))
+        for transfer in bank.transfers:
+            transfer.acknowledged_ms = None
+        await asyncio.gather(*(bank.submit(site, transfer) for transfer in repeated))
+        await self._check(site, bank, inf, inf)
+
+
+def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
+    """A whole run. Every third seed cuts all values into pieces."""
+    gc.collect()
+    runs: list[_Run] = []
+    logs = NodeLogs()
+
+    async def main(loop: SimLoop) -> None:
+        runs.append(run := _Run(loop, sink))
+        logs.listener = run.logged
+        try:
+            await run.main()
+        except NotReached as failure:
+            run.findings.append(f"B4 violated: {failure}")
+        finally:
+            logs.listener = None
+
+    pieces = [
+        replaced(service_pieces, "INLINE_BYTES_MAX", 2),
+        replaced(value_table, "KEPT_MS", 1500),
+    ]
+    with logs.captured(), substituted([*PACE.substitutions(), *(() if seed % 3 else pieces), *bug]):
+        try:
+            simulate(seed, main)
+        except SimulationFailed as error:
+            runs[0].findings.append(f"{type(error).__name__}: {error}")
+    run = runs[0]
+    findings = tuple(dict.fromkeys(run.findings))[:FINDINGS_MAX]
+    return Outcome(findings, run.summary, run.transfers, run.loop.log.digest())

@@ -1,0 +1,173 @@
+"""One cluster of a run, with what its operators and clients do. Sites share bucket and services."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeVar
+
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.node.node import Node
+from restate_node.roles.worker.backup.agent import BackupAgent
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.scenario import PLAIN, Scenario
+from restate_node.sim.world import World, WorldOptions
+from restate_node.types.backups import Progress
+from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
+from restate_node.types.messages.processors import ReplayStatus, RunMode
+from restate_node.types.options.backup import BackupOptions
+from restate_node.types.options.node import NodeOptions
+from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
+from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
+
+Result = TypeVar("Result")
+
+URL: Final = "s3://simulated/backup"
+BACKUP: Final = BackupOptions(destination=URL, upload_interval_ms=700, full_interval_ms=4000)
+LOOK_SECONDS: Final = 0.05
+PATIENCE_SECONDS: Final = 40.0
+
+
+class NotReached(Exception):
+    """A cluster did not get somewhere in time."""
+
+
+class NodeDied(Exception):
+    """The process that ran a request has ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class SiteOptions:
+    """The size and the configuration of a cluster."""
+
+    hosts: tuple[str, ...]
+    partitions: int = 2
+    backup: BackupOptions = BACKUP
+    scenario: Scenario = PLAIN
+    restore_from: str | None = None
+
+
+class Site:
+    """Its methods run outside of the nodes."""
+
+    def __init__(
+        self,
+        loop: SimLoop,
+        options: SiteOptions,
+        recorder: Recorder,
+        found: Callable[[str], None],
+        beside: Site | None = None,
+    ) -> None:
+        def changed(plain: NodeOptions) -> NodeOptions:
+            return replace(
+                plain,
+                backup=options.backup,
+                restore_from=options.restore_from,
+                worker=replace(plain.worker, scrub_interval_ms=0, verify_interval_ms=0),
+                log_server=replace(plain.log_server, scrub_interval_ms=0),
+            )
+
+        hosts, copies = options.hosts, min(2, len(options.hosts))
+        setting = WorldOptions(hosts, copies, options.partitions, options.scenario, None, changed)
+        self.world = World(loop, setting, recorder, found, lambda _: None)
+        if beside is not None:
+            self.world.bucket, self.world.services = beside.world.bucket, beside.world.services
+
+    def start(self) -> None:
+        for host in self.world.hosts:
+            self.world.start(host)
+
+    def lose(self) -> None:
+        """All machines are gone."""
+        for host in self.world.hosts:
+            self.world.crash(host, Death.POWER_LOST)
+
+    async def ask(self, host: str, work: Callable[[Node], Coroutine[Any, Any, Result]]) -> Result:
+        """Run work in the process of a node, ready or not. Raises NodeDied, and what it raises."""
+        machine = self.world.machines[host]
+        await asyncio.sleep(0)  # A process that was just started builds its node.
+        life, node = machine.incarnation, machine.node
+        if life is None or node is None or not life.alive:
+            raise NodeDied(host)
+        task = self.world.loop.spawn(life, work(node), "request")
+        while life.alive and not task.done():
+            await asyncio.wait([task], timeout=LOOK_SECONDS * 4)
+        if not task.done():
+            raise NodeDied(host)
+        return task.result()
+
+    async def restore(self, order: RestoreOrder) -> RestoreSummary:
+        """`restatectl restore` at the first node. Raises NodeDied, BackupError and the like."""
+        return await self.ask(
+            self.world.hosts[0], lambda node: node.restorer.restore(order, Progress())
+        )
+
+    async def release(self) -> None:
+        """`restatectl release`."""
+
+        def edit(blob: bytes | None) -> bytes:
+            return encode_nodes_configuration(decode_nodes_configuration(blob or b"").held(None))
+
+        await self.update(NODES_CONFIGURATION_KEY, edit)
+
+    async def update(self, key: str, edit: Callable[[bytes | None], bytes | None]) -> None:
+        """Edit an object of the metadata store, until that succeeds. Raises NotReached."""
+
+        async def write(node: Node) -> None:
+            await node.client.update(key, edit)
+            await node.sync.refresh()
+
+        for life in self.world.lives * 3:
+            try:
+                return await self.ask(life.host, write)
+            except (MetadataError, NodeDied):
+                continue
+        raise NotReached(f"{key} was not written")
+
+    @property
+    def agent(self) -> BackupAgent:
+        """That of the first node that is ready."""
+        worker = self.world.lives[0].node.parts.worker
+        assert worker is not None and worker.backup is not None, "each node has a destination"
+        return worker.backup
+
+    def leader_stores(self) -> list[PartitionStore] | None:
+        """The store of each partition's leader. None unless each has one that has caught up."""
+        found: dict[int, PartitionStore] = {}
+        count = None
+        for life in self.world.lives:
+            manager, count = (
+                life.node.partitions,
+                len(life.node.cache.partition_table.value.partitions),
+            )
+            assert manager is not None, "each node is a worker"
+            for status in manager.statuses():
+                is_active = status.replay_status is ReplayStatus.ACTIVE
+                if is_active and status.effective_mode is RunMode.LEADER:
+                    found[status.partition] = manager.stores()[status.partition]
+        return list(found.values()) if len(found) == count else None
+
+    def has_replicas(self, copies: int) -> bool:
+        """Whether all nodes are ready, and each partition has a leader and these active copies."""
+        leaders = self.leader_stores()
+        active = [
+            status.partition
+            for life in self.world.lives
+            for status in (life.node.partitions.statuses() if life.node.partitions else ())
+            if status.replay_status is ReplayStatus.ACTIVE
+        ]
+        is_ready = self.world.all_ready and leaders is not None
+        return is_ready and all(active.count(store.partition) >= copies for store in leaders or ())
+
+
+async def until(condition: Callable[[], object], what: str) -> None:
+    """Raises NotReached."""
+    for _ in range(int(PATIENCE_SECONDS / LOOK_SECONDS)):
+        if condition():
+            return
+        await asyncio.sleep(LOOK_SECONDS)
+    raise NotReached(f"not within {PATIENCE_SECONDS:.0f} s: {what}")

@@ -1,0 +1,306 @@
+"""Backup and restore on simulated nodes: single cases that random runs do not aim at."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from copy import deepcopy
+from dataclasses import replace
+from math import inf
+
+import pytest
+
+from restate_node.roles.worker.backup.catalog import find_catalog
+from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.runtime.simulated.substitution import substituted
+from restate_node.sim.restoring.bank import Bank, idle_stores
+from restate_node.sim.restoring.run import PACE, Stage
+from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
+from restate_node.sim.scenario import Scenario, SnapshotPolicy
+from restate_node.types.backups import BackupError, Progress
+from restate_node.types.execution.schema import Schema
+from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
+from restate_node.types.moments import parse_moment_ms
+from restate_node.wire.metadata_keys import SCHEMA_KEY
+from restate_node.wire.schema import encode_schema
+
+RARELY = replace(BACKUP, full_interval_ms=10**9)
+NEWEST = RestoreOrder(URL)
+
+
+class Case(Stage):
+    """A cluster of one node with a bank, and the clusters that follow it."""
+
+    async def begin(self, **options: object) -> None:
+        self.old = self.site(SiteOptions(("n1",), **{"backup": RARELY, **options}))
+        self.bucket = self.old.world.bucket
+        self.bank = Bank(self.old, self.rng, self.findings)
+        await until(lambda: self.old.has_replicas(1), "the start")
+        await self.bank.open(self.old)
+        await until(lambda: self.old.agent.status.restorable_ms, "the first full backup")
+
+    async def transfer(self, site: Site, *, is_uploaded: bool = True) -> int:
+        """Make a few transfers. Returns a time after them."""
+        for _ in range(3):
+            assert await self.bank.submit(site, self.bank.invent())
+        await idle_stores(site)
+        await asyncio.sleep(0.5)
+        now_ms = self.clock.unix_ms()
+        if is_uploaded:
+            await until(lambda: site.agent.status.restorable_ms > now_ms + 500, "the upload")
+        return now_ms
+
+    async def take_full(self, site: Site) -> str:
+        uploader = site.agent.uploader
+        return (await site.ask(site.world.hosts[0], lambda _: uploader.take_full(Progress()))).name
+
+    def new(self, host: str = "m1", **options: object) -> Site:
+        return self.site(SiteOptions((host,), **{"backup": RARELY, **options}), beside=self.old)
+
+    async def restored(
+        self, site: Site, order: RestoreOrder, has_all_of_ms: float
+    ) -> RestoreSummary:
+        """Restore, release, and check the accounts."""
+        await asyncio.sleep(0.1)
+        summary = await site.restore(order)
+        await until(lambda: site.has_replicas(1), "the restored cluster")
+        await site.release()
+        absent_ms = inf if order.to_ms is None else order.to_ms + 400
+        assert not list(self.bank.wrong_bookings(await idle_stores(site), has_all_of_ms, absent_ms))
+        return summary
+
+    async def refusal(self, site: Site, order: RestoreOrder = NEWEST) -> str:
+        """The error of a restore, which must leave the node as it was."""
+        await asyncio.sleep(0.1)
+        with pytest.raises(BackupError) as error:
+            await site.restore(order)
+        medium = site.world.medium(site.world.hosts[0])
+        assert not [path for path in (*medium.files, *medium.stores) if "restore" in path]
+        assert not site.world.lives and "\n" not in str(error.value)
+        return str(error.value)
+
+    def keys(self, part: str) -> list[str]:
+        return sorted(key for key in self.bucket.objects if part in key)
+
+    def has_logged(self, text: str) -> bool:
+        return any(text in line for line in self.timeline.tail(2000))
+
+
+def simulated(scenario: Callable[[Case], Awaitable[None]]) -> Callable[[], None]:
+    def test() -> None:
+        logs = NodeLogs()
+
+        async def main(loop: SimLoop) -> None:
+            case = Case(loop)
+            logs.listener = case.logged
+            await scenario(case)
+            assert not case.findings
+
+        with logs.captured(), substituted(PACE.substitutions()):
+            simulate(1, main)
+
+    test.__doc__ = scenario.__doc__
+    return test
+
+
+@simulated
+async def test_idle_partitions_cost_no_requests(case: Case) -> None:
+    """Goal: one request for each interval. Method: count them with eight partitions."""
+    await case.begin(partitions=8)
+    await asyncio.sleep(3)
+    before = case.bucket.requests
+    await asyncio.sleep(10 * BACKUP.upload_interval_ms / 1000)
+    assert case.bucket.requests - before == 10
+
+
+@simulated
+async def test_a_dead_bucket_delays_trimming_for_a_while(case: Case) -> None:
+    """Goal: then the log is trimmed, and the backup has a gap and a new full backup."""
+    await case.begin(backup=replace(RARELY, trim_wait_ms_max=6000), partitions=1)
+    before_ms = await case.transfer(case.old)
+    case.bucket.outage = True
+    during_ms = await case.transfer(case.old, is_uploaded=False)
+
+    async def is_trimmed() -> bool:
+        point = await case.old.ask("n1", lambda node: node.parts.log.bifrost.trim_point(0))
+        return point > case.old.agent.uploaded(0)
+
+    await asyncio.sleep(3)
+    assert "503" in case.old.agent.status.problem and not await is_trimmed()
+    await asyncio.sleep(6)
+    assert await is_trimmed()
+    case.old.lose()  # The cache of the sequencer still has the records.
+    case.old.start()
+    case.bucket.outage = False
+    await until(lambda: case.old.has_replicas(1), "the restart")
+    await case.transfer(case.old)
+    status = case.old.agent.status
+    assert before_ms < status.gap.from_ms < during_ms < status.gap.to_ms and status.problem is None
+    case.old.lose()
+    assert await case.problems(case.old) == []
+    new = case.new()
+    assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, during_ms))
+    await case.restored(new, RestoreOrder(URL, before_ms), before_ms)
+
+
+@simulated
+async def test_a_damaged_full_backup_is_replaced_by_an_earlier_one(case: Case) -> None:
+    """Goal: verify names the file, and nothing is lost. Without an earlier one, it is an error."""
+    await case.begin()
+    await case.transfer(case.old)
+    name = await case.take_full(case.old)
+    await case.transfer(case.old)
+    case.old.lose()
+    first, damaged = case.keys("/stores/")[0], case.keys(f"/stores/{name}")[0]
+    case.bucket.tamper(damaged)
+    assert await case.problems(case.old) == [f"{damaged} has another SHA-256 than in its manifest"]
+    content = case.bucket.objects.pop(first)
+    assert "no earlier full backup can replace it" in await case.refusal(new := case.new())
+    case.bucket.objects[first] = content
+    assert damaged in (await case.restored(new, NEWEST, inf)).warnings[0]
+
+
+@simulated
+async def test_missing_records_are_never_skipped(case: Case) -> None:
+    """Goal: the error names a time that works. A manifest without records may be missing."""
+    await case.begin()
+    good_ms = await case.transfer(case.old)
+    await asyncio.sleep(3)
+    idle, known = case.keys("/increments/")[1], case.keys("/records/")
+    await case.transfer(case.old)
+    case.old.lose()
+    lost = next(key for key in case.keys("/records/") if key not in known)
+    del case.bucket.objects[idle], case.bucket.objects[lost]
+    assert sorted(await case.problems(case.old)) == [f"{idle} is missing", f"{lost} is missing"]
+    reason = await case.refusal(new := case.new())
+    advised_ms = parse_moment_ms(reason.split("--to-time ")[1].split()[0], 0)
+    assert lost in reason and advised_ms >= good_ms
+    await case.restored(new, RestoreOrder(URL, advised_ms), good_ms)
+
+
+@simulated
+async def test_what_a_restore_refuses(case: Case) -> None:
+    """Goal: one line with the cause, and the node stays new. Method: one mistake after another."""
+    await case.begin()
+    await case.transfer(case.old)
+    with pytest.raises(BackupError, match="belongs to a cluster, and nothing was changed"):
+        await case.old.restore(NEWEST)
+    case.old.lose()
+    new, objects = case.new(), case.bucket.objects
+    assert "there is no backup at" in await case.refusal(new, RestoreOrder("s3://simulated/other"))
+    assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, 1000))
+    assert "multiple of 2" in await case.refusal(new, RestoreOrder(URL, partitions=3))
+    assert "needs 2 nodes" in await case.refusal(new, RestoreOrder(URL, replication="2"))
+    head, full = case.keys("/increments/")[0], case.keys("/full/")[0]
+    for key, change, reason in (
+        (head, lambda data: data[:-9], "is damaged"),
+        (full, lambda data: data.replace(b'"format":3', b'"format":9', 1), "has format 9"),
+        (case.keys("-schema-")[-1], lambda data: data[1:], "bytes"),
+    ):
+        objects[key] = change(content := objects[key])
+        assert reason in await case.refusal(new)
+        objects[key] = content
+    assert (await new.restore(RestoreOrder(URL, is_dry_run=True))).outlook.deployments == 1
+    assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, 2 * 10**12))
+    await case.restored(new, NEWEST, inf)
+    with pytest.raises(BackupError, match="belongs to a cluster"):
+        await new.restore(NEWEST)
+
+
+@simulated
+async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
+    """Goal: new nodes provision nothing; the restored cluster has its own history and snapshots;
+    the former one writes no more. Method: two restores in a row, with the same configuration.
+    """
+    with_snapshots = Scenario(SnapshotPolicy(every_ms=1000))
+    await case.begin(scenario=with_snapshots)
+    first_ms = await case.transfer(case.old)
+    case.old.lose()
+    new = case.new(scenario=with_snapshots)
+    await until(lambda: case.has_logged(f"run `restatectl restore --from {URL}`"), "the advice")
+    await case.restored(new, NEWEST, inf)
+    await until(lambda: new.agent.status.restorable_ms, "the takeover")
+    await case.transfer(new)
+    assert case.keys("/restored-") and not case.has_logged("belongs to")
+    former_files = case.keys(f"{case.old.world.machines['n1'].node.cache.fingerprint:016x}")
+    case.old.start()
+    await until(lambda: case.old.world.lives and case.old.agent.status.problem, "the refusal")
+    assert "has taken it over" in case.old.agent.status.problem
+    assert case.keys(former_files[0].split("/")[1]) == former_files
+    case.old.lose()
+    new.lose()
+    assert len((await find_catalog(case.archive(new))).ranges()) == 2
+    await case.restored(case.new("k1"), NEWEST, inf)
+    await case.restored(case.new("j1"), RestoreOrder(URL, first_ms), first_ms)
+
+
+@simulated
+async def test_a_trial_restore_leaves_the_backup_to_its_cluster(case: Case) -> None:
+    """Goal: while the first cluster runs, no other writes. Method: restore by the flag."""
+    await case.begin(partitions=1)
+    await case.transfer(case.old)
+    claim, trial = case.bucket.objects["backup/claim.json"], case.new(restore_from=URL)
+    await until(lambda: trial.has_replicas(1), "the restore")
+    trial.lose()
+    trial.start()
+    await asyncio.sleep(20)
+    assert trial.world.lives[0].node.cache.is_held.value and case.has_logged("restore-from ignored")
+    assert "has written there lately" in trial.agent.status.problem
+    assert case.bucket.objects["backup/claim.json"] == claim
+
+
+@simulated
+async def test_expiry_keeps_the_retention(case: Case) -> None:
+    """Goal: old files go by themselves, and the oldest kept time can be restored."""
+    await case.begin(backup=replace(BACKUP, full_interval_ms=2000, retention_ms=4000))
+    first_files = case.keys("/stores/") + case.keys("/increments/")
+    for _ in range(4):
+        await case.transfer(case.old)
+    await until(lambda: not set(first_files) & set(case.bucket.objects), "the expiry")
+    horizon_ms = case.clock.unix_ms() - 3500
+    case.old.lose()
+    assert await case.problems(case.old) == []
+    await case.restored(case.new(), RestoreOrder(URL, horizon_ms), horizon_ms - 400)
+
+
+@simulated
+async def test_the_second_before_a_mistake(case: Case) -> None:
+    """Goal: a restore has the deployments and rules of its time. Method: delete all deployments."""
+    await case.begin(backup=replace(RARELY, upload_interval_ms=5000))
+    before_ms = await case.transfer(case.old, is_uploaded=False)
+    await asyncio.sleep(0.5)
+    await case.old.update(SCHEMA_KEY, lambda _: encode_schema(Schema(2)))
+    await until(lambda: case.old.agent.status.restorable_ms > before_ms + 2000, "the upload")
+    case.old.lose()
+    new = case.new()
+    await asyncio.sleep(0.1)
+    assert (await new.restore(RestoreOrder(URL, is_dry_run=True))).outlook.deployments == 0
+    assert (await case.restored(new, RestoreOrder(URL, before_ms), inf)).outlook.deployments == 1
+    assert (await new.ask("m1", lambda node: node.client.get_version("rule_book"))) == 1
+
+
+@simulated
+async def test_a_cold_copy_begins_a_new_series(case: Case) -> None:
+    """Goal: the backup never mixes the records from before and after a step back. Method: put back
+    a copy of the disk, and let the logs grow past the upload while the bucket is down.
+    """
+    await case.begin(partitions=1)
+    case.old.lose()
+    medium = case.old.world.medium("n1")
+    copy = deepcopy((medium.files, medium.stores))
+    for is_copy in (False, True):
+        if is_copy:
+            case.old.lose()
+            medium.files, medium.stores = copy
+            case.bank.transfers[:] = [replace(t, acknowledged_ms=None) for t in case.bank.transfers]
+        case.bucket.outage = is_copy
+        case.old.start()
+        await until(lambda: case.old.has_replicas(1), "the start")
+        await case.transfer(case.old, is_uploaded=not is_copy)
+    await case.transfer(case.old, is_uploaded=False)
+    case.bucket.outage = False
+    await case.transfer(case.old)
+    assert case.has_logged("has other records") and case.old.agent.status.gap
+    case.old.lose()
+    await case.restored(case.new(), NEWEST, inf)

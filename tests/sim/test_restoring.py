@@ -1,0 +1,31 @@
+"""Clusters are lost and restored at random times, and the planted bugs are found."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.sim.mutants.backups import MUTANTS
+from restate_node.sim.restoring.__main__ import main
+from restate_node.sim.restoring.run import run_seed
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_restored_bank_has_its_money(seed: int) -> None:
+    """Goal: B1 to B5 hold. Method: whole runs; the third has large values."""
+    outcome = run_seed(seed)
+    assert outcome.findings == ()
+    assert outcome.transfers > 10
+
+
+@pytest.mark.slow
+def test_many_seeds_hold_and_repeat() -> None:
+    """Goal: the same for more seeds, each with one trace."""
+    assert main(["--seeds", "4-40"]) == 0
+    assert run_seed(4).trace_hash == run_seed(4).trace_hash
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTANTS)
+def test_planted_bugs_are_found(name: str) -> None:
+    """Goal: the run has teeth. Method: seeds until one fails."""
+    assert main(["--seeds", "1-20", "--mutant", name]) == 0
