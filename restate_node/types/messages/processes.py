@@ -17,7 +17,7 @@ SeriesName: TypeAlias = tuple[str | int, ...]
 """The name of a metric, followed by the values of its labels."""
 
 
-class UpdateView(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class UpdateView(msgspec.Struct, frozen=True, array_like=True):
     """All that an ingress needs to know about its node and the cluster."""
 
     me: GenerationalNodeId
@@ -47,7 +47,7 @@ class Measurements(msgspec.Struct, frozen=True, array_like=True):
     """The values of summaries since the last message."""
 
 
-class ViewUpdated(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class ViewUpdated(msgspec.Struct, frozen=True, array_like=True):
     """The process serves all further requests with the new view."""
 
     versions: MetadataVersions
