@@ -33,7 +33,12 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.gossip import Leadership
-from restate_node.types.messages.processes import UpdateView, ViewUpdated
+from restate_node.types.messages.processes import (
+    SettingsUpdated,
+    UpdateSettings,
+    UpdateView,
+    ViewUpdated,
+)
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.steps import Steps
 
@@ -65,6 +70,7 @@ class IngressProcess:
         jitter = Random(ports.rng.getrandbits(64))
         self._fabric = open_fabric(options, ports.transport, self._cache, self.tasks, jitter)
         self._fabric.router.on(UpdateView, self._update)
+        self._fabric.router.on(UpdateSettings, self._update_settings)
         calls = PartitionCalls(self._cache, self._view, self._fabric)
         calls.start(self.tasks)
         self.parts = IngressParts(
@@ -95,10 +101,13 @@ class IngressProcess:
             self._fabric.hang_up(node.id, "the node counts as dead")
         self._fabric.reroute(view.detours)
         self._view.update(view)
-        if view.settings:
-            self.live.apply(msgspec.msgpack.decode(view.settings, type=Settings))
+        reply(ViewUpdated(self._cache.versions(), self._meters.export()))
+
+    def _update_settings(self, _: Peer, update: UpdateSettings, reply: Reply) -> None:
+        if update.settings:
+            self.live.apply(msgspec.msgpack.decode(update.settings, type=Settings))
         lacks_key, self.live.lacks_key = self.live.lacks_key, False
-        reply(ViewUpdated(self._cache.versions(), self._meters.export(), lacks_key))
+        reply(SettingsUpdated(lacks_key))
 
 
 class _ClientCache(MetadataCache):

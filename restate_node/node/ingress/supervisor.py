@@ -29,7 +29,12 @@ from restate_node.runtime.watch import first_change, revisions
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.messages.fabric import RpcFailure
-from restate_node.types.messages.processes import UpdateView, ViewUpdated
+from restate_node.types.messages.processes import (
+    SettingsUpdated,
+    UpdateSettings,
+    UpdateView,
+    ViewUpdated,
+)
 from restate_node.types.metadata import MetadataKind, MetadataVersions
 
 logger = structlog.get_logger(__name__)
@@ -157,10 +162,9 @@ class IngressSupervisor:
 
     async def _update(self, child: _Supervised) -> None:
         async with child.updating:
-            live = self._main.live
-            revision = live.settings.revision
-            view = self._view(child.versions or MetadataVersions(), child.settings != revision)
             try:
+                await self._update_settings(child)
+                view = self._view(child.versions or MetadataVersions())
                 updated = await self._fabric.call(
                     child.process.address, view, ViewUpdated, timeout_s=ANSWER_TIMEOUT_S
                 )
@@ -168,11 +172,23 @@ class IngressSupervisor:
                 logger.debug("view not confirmed", reason=str(failure))
                 child.answers = False
                 return
-            child.answers, child.versions, child.settings = True, updated.versions, revision
-            live.lacks_key |= updated.lacks_key
+            child.answers, child.versions = True, updated.versions
             child.meters.add(updated.measurements)
 
-    def _view(self, known: MetadataVersions, with_settings: bool) -> UpdateView:
+    async def _update_settings(self, child: _Supervised) -> None:
+        """Raises RpcFailure. The process then gets no view, and soon takes no more calls."""
+        live = self._main.live
+        revision = live.settings.revision
+        if child.settings == revision and live.options.auth.jwt.jwks_url is None:
+            return
+        news = b"" if child.settings == revision else msgspec.msgpack.encode(live.settings.value)
+        updated = await self._fabric.call(
+            child.process.address, UpdateSettings(news), SettingsUpdated, timeout_s=ANSWER_TIMEOUT_S
+        )
+        child.settings = revision
+        live.lacks_key |= updated.lacks_key
+
+    def _view(self, known: MetadataVersions) -> UpdateView:
         cache, clock = self._main.cache, self._main.clock
         assert cache.me is not None, "the node has joined"
         newer = [kind for kind in MetadataKind if cache.version_of(kind) > known.of(kind)]
@@ -187,9 +203,6 @@ class IngressSupervisor:
             detours=dict(self._fabric.detours),
             # If this process is interrupted between the two readings, no delay becomes shorter.
             clock_origin_ms=-clock.monotonic() * 1000 + clock.unix_ms(),
-            settings=msgspec.msgpack.encode(self._main.live.settings.value)
-            if with_settings
-            else b"",
         )
 
     def _read(self) -> Readings:

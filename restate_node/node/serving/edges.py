@@ -193,7 +193,7 @@ def admin_api(node: Node) -> AsgiApplication:
             registry=registry,
             services=node.ports.services,
             patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
-            controls=InvocationControl(node.parts.calls, node.ports.stream()),
+            controls=InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format),
             schedules=schedule_control(node, node.ports.stream()),
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),

@@ -11,11 +11,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
+from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SYS_INVOCATION_STATUS, SqlTable
 from restate_node.types.messages.invocations import (
     Control,
     ControlInvocation,
+    ControlInvocationAs,
     Controlled,
     ReadRows,
     Rows,
@@ -49,7 +53,13 @@ class PinnedService:
 class InvocationControl:
     """Sends requests from this node; any number at once."""
 
-    def __init__(self, calls: PartitionCalls, rng: random.Random) -> None:
+    def __init__(
+        self,
+        calls: PartitionCalls,
+        rng: random.Random,
+        cluster_format: ClusterFormat = ALL_FEATURES,
+    ) -> None:
+        self._cluster_format = cluster_format
         self._calls = calls
         self._rng = rng
 
@@ -59,9 +69,9 @@ class InvocationControl:
         new = None
         if request.control is Control.RESTART_AS_NEW:
             new = raw_id(key, self._rng.getrandbits(_UUID_BITS))
-        return await self._calls.call(
-            key,
-            lambda partition: ControlInvocation(
+
+        def message(partition: PartitionId) -> ControlInvocation:
+            fields = (
                 partition,
                 request.invocation,
                 request.control,
@@ -69,10 +79,12 @@ class InvocationControl:
                 new,
                 request.copy_entries,
                 request.protocol_version,
-                request.by,
-            ),
-            Controlled,
-        )
+            )
+            if request.by is None or not self._cluster_format.has(Feature.OPERATORS):
+                return ControlInvocation(*fields)
+            return ControlInvocationAs(*fields, request.by)
+
+        return await self._calls.call(key, message, Controlled)
 
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None:
         """None for an unknown invocation. Raises Unanswered."""

@@ -174,8 +174,12 @@ class ControlInvocation(_Message, frozen=True):
     copy_entries: int = 0
     protocol_version: int | None = None
     """The protocol version for a restart from the beginning on `deployment`."""
-    by: str | None = None
-    """The operator. Leaders ignore it until the cluster has format 3."""
+
+
+class ControlInvocationAs(ControlInvocation, frozen=True):
+    """The same, with the name of the operator. Since format 3."""
+
+    by: str = ""
 
 
 class ControlStatus(IntEnum):

@@ -34,8 +34,6 @@ class UpdateView(msgspec.Struct, frozen=True, array_like=True):
     """The third node for each peer whose link is broken."""
     clock_origin_ms: float
     """The time of the cluster at which the monotonic clock of the machine was 0."""
-    settings: bytes = b""
-    """`live_settings.Settings` in msgpack. Empty if the process has confirmed the newest."""
 
 
 class Measurements(msgspec.Struct, frozen=True, array_like=True):
@@ -52,5 +50,17 @@ class ViewUpdated(msgspec.Struct, frozen=True, array_like=True):
 
     versions: MetadataVersions
     measurements: Measurements
-    lacks_key: bool = False
+
+
+class UpdateSettings(msgspec.Struct, frozen=True, array_like=True):
+    """Precedes a view after a reload, and each view while keys come from an identity provider."""
+
+    settings: bytes
+    """`live_settings.Settings` in msgpack. Empty if the process has confirmed the newest."""
+
+
+class SettingsUpdated(msgspec.Struct, frozen=True, array_like=True):
+    """The process serves all further requests with the new settings."""
+
+    lacks_key: bool
     """As in `LiveSettings`."""

@@ -74,6 +74,7 @@ from restate_node.types.messages.invocations import (
     AttachInvocation,
     AttachStatus,
     ControlInvocation,
+    ControlInvocationAs,
     NotifyInPieces,
     NotifyInvocation,
     PieceRead,
@@ -305,7 +306,7 @@ class LeaderRequests:
             request.protocol_version,
         )
         command = wal.Operate(*fields)
-        if request.by is not None and self._context.cluster_format.has(Feature.OPERATORS):
+        if isinstance(request, ControlInvocationAs):
             command = wal.OperateAs(*fields, request.by)
         self._take(key, command, committed)
 
@@ -391,6 +392,7 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     PauseQueue: LeaderRequests.pause_queue,
     PatchState: LeaderRequests.patch_state,
     ControlInvocation: LeaderRequests.control,
+    ControlInvocationAs: LeaderRequests.control,
     SubmitScheduleChange: LeaderRequests.change_schedule,
     ReadSchedules: LeaderRequests.read_schedules,
 }
