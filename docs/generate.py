@@ -3,6 +3,7 @@
     types/options/node.py ─▶ options.md       every option
     types/metrics.py ─▶ metrics.md       every metric
     restatectl       ─▶ restatectl.md    every command
+    protocol/diagnosis/catalog.py ─▶ troubleshooting.md   every finding
     sim/checkers     ─▶ simulation.md    the table of invariants, between two marks
 
 A test compares the pages with what this makes.
@@ -21,7 +22,9 @@ from typer.main import get_command
 
 from restate_node.ctl.app import build_app
 from restate_node.node.config.values import render
+from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.runtime.meters import NAMES_MAX, OTHER
+from restate_node.runtime.recent_lines import LINES_MAX
 from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker
@@ -63,6 +66,47 @@ METRICS_HEAD: Final = f"""# Metrics
 - A node has labels for its first {NAMES_MAX} services and {NAMES_MAX} handlers. Further ones count
   as `{OTHER}`.
 - `db="db"` is the sum of all partition stores of a node."""
+FINDINGS_HEAD: Final = f"""# Troubleshooting
+
+{GENERATED}
+
+`restatectl doctor` says what is wrong. Its first line has the cause, the effect on callers, and the
+next command:
+
+```text
+$ restatectl doctor
+error: N2 (node-2) and N3 (node-3) are down: no call succeeds. Start them again. If they are gone …
+  - N2 at http://node-2:5122/: connection refused; last heard 4 min ago
+```
+
+| verdict | exit code | means |
+|---|---|---|
+| `healthy` | 0 | all members answer, and there are at most notes, which are advice |
+| `warning` | 1 | redundancy is reduced, or something will fail if left alone |
+| `error` | 2 | calls fail, or data is at risk now |
+| `unknown` | 3 | no member of a cluster has answered |
+
+| command | does |
+|---|---|
+| `restatectl doctor --json` | prints `verdict` and `findings`, for scripts |
+| `restatectl doctor --wait 5m` | waits until the cluster is healthy, as between two restarts |
+| `restatectl doctor --bundle cluster.json` | also writes a file for others to examine |
+| `restatectl doctor --from cluster.json` | judges such a file, without a cluster |
+
+- The command needs one node that answers, and neither a leader nor a metadata majority. That node
+  asks the others. `restatectl` then asks the silent ones itself. All this takes less than 5 s.
+- The same findings end `restatectl status`, and stand on top of the [web page](page.md).
+- Each admin node makes a diagnosis every 5 s. It counts the findings in a metric for
+  [alerts](monitoring.md#alerts). It logs `finding began` when it sees one for the second time, and
+  later `finding ended`.
+- Findings about a trend, such as a replica that stands still, compare two diagnoses. While no admin
+  node runs, run the command twice.
+- A bundle is JSON. It has the facts, metrics, configuration and last {LINES_MAX} log lines of each
+  node that answers. It has names of services and handlers, addresses and ids, but no payloads,
+  state, keys, headers, secrets or messages of handlers.
+- Of a node of release 0.2.0 or older, only its replicas, its vote and a full disk are known.
+
+The codes below never change."""
 INVARIANTS: Final = re.compile(r"(?<=<!-- invariants -->\n).*(?=<!-- end of invariants -->)", re.S)
 
 
@@ -73,6 +117,7 @@ def pages() -> dict[str, str]:
         "options.md": "\n".join(_options()) + "\n",
         "metrics.md": "\n".join(_metrics()) + "\n",
         "restatectl.md": "\n".join(_commands()) + "\n",
+        "troubleshooting.md": "\n".join(_findings()) + "\n",
         "simulation.md": INVARIANTS.sub(lambda _: "\n".join(_invariants()) + "\n", simulation),
     }
 
@@ -117,6 +162,12 @@ def _metrics() -> Iterator[str]:
         for metric in topic.metrics:
             labels = ", ".join(f"`{label}`" for label in metric.labels)
             yield _row(f"`{metric.name}`", metric.kind.value, labels, metric.meaning)
+
+
+def _findings() -> Iterator[str]:
+    yield FINDINGS_HEAD
+    for code in Code:
+        yield f"\n## {code.text}\n\n{code.meaning}\n\n{code.advice}"
 
 
 def _commands() -> Iterator[str]:

@@ -2,6 +2,26 @@
 groups:
   - name: restate-node
     rules:
+      # These two cover every finding of `restatectl doctor`. They need one admin node that answers.
+      - alert: RestateError
+        expr: max by (cluster_name, code) (restate_cluster_findings{severity="error"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.cluster_name }} has the error {{ $labels.code }}"
+          description: "Calls fail, or data is at risk. `restatectl doctor` names the cause and the remedy."
+
+      - alert: RestateWarning
+        expr: max by (cluster_name, code) (restate_cluster_findings{severity="warning"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.cluster_name }} has the warning {{ $labels.code }}"
+          description: "Redundancy is reduced, or something will fail. `restatectl doctor` names the cause and the remedy."
+
+      # The others need no admin node.
       # The term behind `or` is 0, for a cluster in which no worker answers.
       - alert: RestatePartitionWithoutLeader
         expr: |

@@ -113,6 +113,11 @@ class Appender:
         """True when callers should wait before they append more."""
         return self._bytes >= FULL_BYTES
 
+    @property
+    def is_idle(self) -> bool:
+        """True when no batch waits for its answer."""
+        return not self._sent and not self._unsent
+
     async def room(self) -> None:
         """Wait until the appender is not full."""
         while self.is_full:

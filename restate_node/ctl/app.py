@@ -25,6 +25,7 @@ _COMMANDS = "restate_node.ctl.commands"
 
 NOUNS: tuple[tuple[str, str, str], ...] = (
     ("status", "status", "Overview of the cluster: nodes, leaders, logs, metadata"),
+    ("doctor", "doctor", "What is wrong with the cluster, and what to do"),
     ("nodes", "node_retirement", "The members of the cluster"),
     ("logs", "log_changes", "The logs: chains of segments, tails"),
     ("partitions", "partition_policies", "Partition processors: leaders, followers, progress"),

@@ -131,15 +131,15 @@ def accept_common_options(app: typer.Typer, *more: inspect.Parameter) -> None:
 
 
 def deliver(report: Report, settings: Settings) -> None:
-    """Print a report; typer.Exit(1) if it has problems."""
+    """Print a report; typer.Exit if it has problems or an exit code."""
     if settings.json:
         emit(render_json(report.document))
     else:
         emit(render(report.blocks, colour=_colours()))
     for problem in report.problems:
         sys.stderr.write(f"Error: {one_line(problem)}\n")
-    if report.problems:
-        raise typer.Exit(1)
+    if report.problems or report.exit_code:
+        raise typer.Exit(report.exit_code or 1)
 
 
 def emit(text: str, *, to_stderr: bool = False) -> None:

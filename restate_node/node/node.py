@@ -13,7 +13,9 @@ from functools import cached_property
 import structlog
 
 from restate_node.node.bare_node import BareNode
+from restate_node.node.diagnosing.doctor import Doctor
 from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.ports import Ports
 from restate_node.node.restoring import Restorer
 from restate_node.node.running_node import (
     RunningNode,
@@ -23,6 +25,7 @@ from restate_node.node.start_roles import ingress_parts_of
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
+from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger(__name__)
 
@@ -32,6 +35,10 @@ class Node(BareNode):
 
     running: RunningNode | None = None
     """None while the node starts. Code that runs only after `ready` reads `parts`."""
+
+    def __init__(self, options: NodeOptions, ports: Ports, directory: str) -> None:
+        super().__init__(options, ports, directory)
+        self.doctor = Doctor(self, lambda: self.running)
 
     async def run(self) -> ShutdownCause:
         """Start, serve until a shutdown is requested or an essential task fails, and stop. Returns

@@ -29,6 +29,7 @@ from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
+from restate_node.node.diagnosing.details import read_details
 from restate_node.node.hash_child import DIRECTORY_VARIABLE, HASH_PROGRAM
 from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.marker import MarkerError
@@ -152,6 +153,7 @@ async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> i
         sockets = _sockets(options, resources)
         await _serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         _stop_on_signals(node)
+        _keep_diagnosing(node, security, addresses)
         opening = _serve_clients(node, addresses, sockets, security, reached)
         node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
         cause = await node.run()
@@ -246,6 +248,7 @@ async def _serve_fabric_port(
         connections_max=min(ControlPlaneOptions().connections_max, slots_max)
     )
     plain = pages(node, handlers, watchdog)
+    node.doctor.own.details = partial(read_details, node.live, plain["/metrics"])
     control_plane = ControlPlane(
         [audit.around(handler) for handler in grpc_handlers(node, handlers)],
         plain,
@@ -321,6 +324,14 @@ async def _first_failure_or_all(
     for task in tasks:
         if task.done() and not task.cancelled() and (error := task.exception()) is not None:
             raise StartError(str(error)) from None
+
+
+def _keep_diagnosing(
+    node: Node, security: PortSecurity, addresses: Mapping[str, ListenAddress]
+) -> None:
+    node.doctor.own.security = lambda: security.facts(addresses, node.live.options)
+    if node.has_role(Role.ADMIN):
+        node.tasks.spawn(TaskKind.BACKGROUND, "diagnosis", node.doctor.watch())
 
 
 def _stop_on_signals(node: Node) -> None:

@@ -23,6 +23,7 @@ import structlog
 from structlog.typing import EventDict
 
 from restate_node.runtime.log_filter import LogFilter
+from restate_node.runtime.recent_lines import RECENT_LINES
 from restate_node.runtime.terminal import visible
 
 _LEVELS: Final = logging.getLevelNamesMapping()
@@ -77,6 +78,7 @@ def configure(
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
+            RECENT_LINES,
             renderer,
         ],
         wrapper_class=own_class,

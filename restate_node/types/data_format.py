@@ -45,6 +45,7 @@ class Feature(Enum):
     CHECKPOINTS = Format.THIRD, "replicas get stores from peers (`messages.checkpoints`)"
     MOVED_SEGMENTS = Format.THIRD, "ended segments change their nodesets (`log.segment_moves`)"
     DETOURS = Format.THIRD, "probes of links, and calls through a third node (`fabric.relay`)"
+    FACTS = Format.THIRD, "nodes report facts for a diagnosis (`types.diagnosis.facts`)"
     BOOKMARKS = Format.THIRD, "the last record of a producer (`protocol.partition.bookmark_table`)"
     HOLD = Format.THIRD, "a cluster that runs no handlers (`NodesConfiguration.held_since_ms`)"
     OPERATORS = Format.THIRD, "who has acted on an invocation (`protocol.partition.operations`)"

@@ -152,6 +152,12 @@ DISK_FREE: Final = _NODE.gauge(
     "restate_disk_free_bytes", "Free space on the disk of the data directory."
 )
 DISK_SIZE: Final = _NODE.gauge("restate_disk_size_bytes", "Size of the disk of the data directory.")
+FINDINGS: Final = _NODE.gauge(
+    "restate_cluster_findings",
+    "Findings of `restatectl doctor`, as this admin node sees the cluster every 5 s.",
+    "code",
+    "severity",
+)
 LOOP_LAG: Final = _NODE.summary(
     "restate_event_loop_lag_seconds", "Delay of the event loop. The node measures it every 50 ms."
 )

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from restate_node.types import metadata
+from restate_node.types.diagnosis import facts
 from restate_node.types.execution import rules, schedules
 from restate_node.types.messages import (
     backups,
@@ -101,6 +102,7 @@ METHODS: tuple[Method, ...] = (
     _row(33, processes.UpdateView, processes.ViewUpdated, Swimlane.GENERAL),
     _row(34, fabric.Ping, fabric.Pong, Swimlane.PROBE),
     _row(35, fabric.OpenRelay, fabric.RelayOpened, Swimlane.GENERAL),
+    _row(36, facts.GetFacts, facts.NodeFacts, Swimlane.GENERAL),
     _row(40, log.Store, log.LogletHeader, Swimlane.APPEND),
     _row(41, log.Release, None, Swimlane.APPEND),
     _row(42, log.Seal, log.LogletHeader, Swimlane.GENERAL),

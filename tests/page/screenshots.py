@@ -122,7 +122,7 @@ def main(directory: Path | None = None) -> None:
         for name, view in stage(node, page).items():
             take(name, view)
         last.kill()
-        take("dead-node", View("cluster", "has been silent"))
+        take("dead-node", View("cluster", "is down"))
 
 
 if __name__ == "__main__":

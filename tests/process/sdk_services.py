@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import restate
@@ -25,3 +27,20 @@ def serve_application(application: Any) -> str:
     serving = serve(application, config, shutdown_trigger=asyncio.Event().wait)
     threading.Thread(target=asyncio.run, args=(serving,), daemon=True).start()
     return f"http://{HOST}:{port}"
+
+
+@contextmanager
+def serving(*services: restate.Service | restate.VirtualObject) -> Iterator[str]:
+    """The same, for services that listen during the block only."""
+    config, (port,), stop = Config(), free_ports(1), threading.Event()
+    config.bind, config.loglevel, config.graceful_timeout = [f"{HOST}:{port}"], "CRITICAL", 0
+    work = serve(
+        restate.app(services), config, shutdown_trigger=lambda: asyncio.to_thread(stop.wait)
+    )
+    thread = threading.Thread(target=asyncio.run, args=(work,), daemon=True)
+    thread.start()
+    try:
+        yield f"http://{HOST}:{port}"
+    finally:
+        stop.set()
+        thread.join()

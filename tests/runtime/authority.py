@@ -17,8 +17,10 @@ HERE = "127.0.0.1"
 class Authority:
     """Writes PEM files: `ca.pem` for itself, `NAME.pem` and `NAME.key` for each that it signs."""
 
-    def __init__(self, directory: Path, *, is_intermediate: bool = False) -> None:
+    def __init__(self, directory: Path, *, is_intermediate: bool = False, days: int = 1) -> None:
         """The root of an intermediate authority is in no file."""
+        self.days = days
+        """For how long the certificates that it signs from now on are valid."""
         self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _named("test authority")
@@ -52,7 +54,7 @@ class Authority:
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - day)
-            .not_valid_after(now + day)
+            .not_valid_after(now + self.days * day)
         )
         for extension in about:
             built = built.add_extension(extension, critical=False)

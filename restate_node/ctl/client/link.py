@@ -54,6 +54,11 @@ _CONNECT_TEXTS = {
         "unavailable: the host name is unknown"
     ),
     r"No such file": "unavailable: there is no such socket",
+    r"certificate has expired": "unavailable: its certificate has expired: replace it on the node",
+    r"certificate is not yet valid": (
+        "unavailable: its certificate is not valid yet: check the clock of this machine"
+    ),
+    r"CERTIFICATE_EXPIRED": "unavailable: the certificate of --tls-cert has expired",
     r"CERTIFICATE_VERIFY_FAILED": (
         "unavailable: no trusted authority has signed its certificate: name one with --tls-ca"
     ),

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated
 
+import msgspec
 import typer
 from google.protobuf.empty_pb2 import Empty
 
+from restate_node.ctl.client.facts import collect_facts
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.commands.nodes import (
     list_nodes,
@@ -19,8 +22,11 @@ from restate_node.ctl.commands.nodes import (
 )
 from restate_node.ctl.commands.partitions import processors, transfer_text
 from restate_node.ctl.errors import CtlError, NotProvisioned
+from restate_node.ctl.output.findings import verdict_lines
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
 from restate_node.ctl.output.times import compact
+from restate_node.protocol.diagnosis.judge import judge
+from restate_node.types.diagnosis.findings import Diagnosis
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.nodes import Node, NodesConfiguration, Role
@@ -51,7 +57,8 @@ async def status(
     """Show each node with its state, and the number of its partitions and logs.
 
     LEADER and FOLLOWER count partitions; +n are changing to that mode. NODESET-MEMBER counts the
-    logs that the node stores copies of, SEQUENCER the logs whose records it orders.
+    logs that the node stores copies of, SEQUENCER the logs whose records it orders. The last lines
+    have the verdict of `restatectl doctor`, which does not change the exit code here.
 
     Example:
       restatectl status
@@ -60,15 +67,27 @@ async def status(
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
        "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}], "stuck_replicas",
        "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles", "log_damage"}],
-       "differing_partitions"};
-      with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command
+       "differing_partitions", "verdict", "findings"};
+      with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command,
+      and the last two
     """
     try:
         configuration = await session.cluster.nodes_configuration()
     except NotProvisioned as error:
         return unprovisioned_report(session.cluster.direct_answers(), error)
-    if extra:
-        return await _long_form(session)
+    tables = _long_form(session) if extra else _short_form(session, configuration)
+    report, facts = await asyncio.gather(tables, collect_facts(session.cluster))
+    return _with_verdict(report, judge(facts))
+
+
+def _with_verdict(report: Report, diagnosis: Diagnosis) -> Report:
+    assert isinstance(report.document, Mapping)
+    document = {**report.document, **msgspec.to_builtins(diagnosis)}
+    blocks = (*report.blocks, *notes(list(verdict_lines(diagnosis))))
+    return replace(report, document=document, blocks=blocks)
+
+
+async def _short_form(session: Session, configuration: NodesConfiguration) -> Report:
     logs = await session.cluster.logs()
     state = await session.cluster.state()
     return status_report(

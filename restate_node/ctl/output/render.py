@@ -70,6 +70,7 @@ class Report:
     document: Json
     blocks: tuple[Block, ...]
     problems: tuple[str, ...] = ()
+    exit_code: int = 0
 
 
 def draft_report(document: Json, pretty: bool) -> Report:

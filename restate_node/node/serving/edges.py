@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.node.diagnosing.service import DiagnosisService
 from restate_node.node.ingress.server import ingress_api
 from restate_node.node.node import Node
 from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
@@ -75,6 +76,7 @@ from restate_node.wire.pb.backup_pb2 import Report, RestoreRequest
 from restate_node.wire.pb.methods import BackupSvc as BackupMethods
 from restate_node.wire.pb.methods import (
     ClusterCtrlSvc,
+    DiagnosisSvc,
     MetadataProxySvc,
     MetadataServerSvc,
     NodeCtlSvc,
@@ -146,6 +148,7 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
 def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     """A handler for each method that this node's roles serve; other methods are UNIMPLEMENTED."""
     rows = _serve(NodeCtlSvc, handlers)
+    rows += _serve(DiagnosisSvc, DiagnosisService(node.doctor))
     rows += _serve(MetadataProxySvc, MetadataProxyHandlers(node.client))
     rows += _serve(OperatorSvc, _operator(node))
     rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
@@ -213,6 +216,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             read_only=node.options.admin.web_ui_read_only,
             rule=_page_rule(node.options),
             cluster=_admin(node).sources,
+            facts=node.doctor.recent,
             activity=Activity(_query_engine(node), node.clock),
             clock=node.clock,
             gates=node.live.gates,

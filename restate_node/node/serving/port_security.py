@@ -18,6 +18,7 @@ from restate_node.runtime.real.sockets.certificates import Certificates
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsCalls, TlsPort
 from restate_node.types.cluster_secret import secret_of
+from restate_node.types.diagnosis.facts import SecurityFacts
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.node import NodeOptions
 
@@ -95,6 +96,13 @@ class PortSecurity:
 
         look(live.options)
         live.follow(look)
+
+    def facts(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> SecurityFacts:
+        """For a diagnosis."""
+        expiries = () if self.certificates is None else self.certificates.expiries()
+        return SecurityFacts(
+            expiries, tuple(self.open_ports(addresses)), is_side_door_open(options)
+        )
 
     def admission(
         self, now_s: Callable[[], float], refusals: Refusals | None = None

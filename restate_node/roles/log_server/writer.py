@@ -78,6 +78,12 @@ class Writer:
         self._bytes = 0
         self._is_paused = Watch(False)
         self._files = asyncio.Lock()
+        self._syncing_since_s: float | None = None
+
+    @property
+    def syncing_s(self) -> float:
+        """For how long the present sync has run; 0 without one."""
+        return 0.0 if self._syncing_since_s is None else self._loop.time() - self._syncing_since_s
 
     @property
     def is_paused(self) -> bool:
@@ -156,6 +162,7 @@ class Writer:
 
     async def _sync(self) -> None:
         syncing, self._written = self._written, []
+        self._syncing_since_s = self._loop.time()
         try:
             await self._store.sync()
         except (StoreFull, StoreDamaged) as error:
@@ -165,6 +172,8 @@ class Writer:
         except StoreError as error:
             self._fail(error, syncing)
             return
+        finally:
+            self._syncing_since_s = None
         for staged in syncing:
             self._bytes -= staged.size_bytes
             staged.on_durable(True)

@@ -30,6 +30,7 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import BackupGuard, WorkerContext
+from restate_node.roles.worker.facts import WorkerFacts
 from restate_node.roles.worker.leader.log_trimmer import LedPartition, LogTrimmer
 from restate_node.roles.worker.leader.requests import HANDLERS
 from restate_node.roles.worker.leader.rule_feed import poll
@@ -115,6 +116,8 @@ class PartitionManager:
         self._running: dict[PartitionId, Running] = {}
         self._reading = asyncio.Lock()
         self._backup: BackupGuard | None = None
+        self._trimmer: LogTrimmer | None = None
+        self.facts = WorkerFacts(context, self._processors, self._why_untrimmed)
 
     def start(self, backup: BackupGuard | None = None) -> None:
         """Serve requests from now on, and tell the cluster that this worker is active."""
@@ -140,8 +143,8 @@ class PartitionManager:
         tasks.spawn(TaskKind.WORKER, "rule book of the worker", poll(self._context.rules))
         tasks.spawn(TaskKind.BACKGROUND, "hash process", self._context.hasher.run())
         if self._context.neighbours is not None:
-            trimmer = LogTrimmer(self._context, self._context.neighbours, self._led, backup)
-            tasks.spawn(TaskKind.WORKER, "log trimmer", trimmer.run())
+            self._trimmer = LogTrimmer(self._context, self._context.neighbours, self._led, backup)
+            tasks.spawn(TaskKind.WORKER, "log trimmer", self._trimmer.run())
 
     # ------------------------------------------------------------ for others on this node
 
@@ -180,6 +183,9 @@ class PartitionManager:
         """The partitions that this node leads, each with its replicas."""
         found = ((number, running.processor.led()) for number, running in self._running.items())
         return [(led, self._orders[number].metadata) for number, led in found if led is not None]
+
+    def _why_untrimmed(self, number: PartitionId) -> str | None:
+        return self._trimmer and self._trimmer.why_never(self._orders[number].metadata)
 
     # ------------------------------------------------------------ requests
 

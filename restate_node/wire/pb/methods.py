@@ -10,6 +10,7 @@ from restate_node.types.messages.grpc_methods import StreamMethod, UnaryMethod
 from restate_node.wire.pb import (
     backup_pb2,
     cluster_ctrl_pb2,
+    diagnosis_pb2,
     integrity_pb2,
     log_server_pb2,
     metadata_proxy_svc_pb2,
@@ -135,6 +136,17 @@ class ClusterCtrlSvc:
         "MigrateMetadata",
         cluster_ctrl_pb2.MigrateMetadataRequest,
         cluster_ctrl_pb2.MigrateMetadataResponse,
+    )
+
+
+class DiagnosisSvc:
+    """`restate_node.diagnosis.DiagnosisSvc`."""
+
+    CollectFacts: Final = UnaryMethod(
+        "restate_node.diagnosis.DiagnosisSvc",
+        "CollectFacts",
+        diagnosis_pb2.CollectFactsRequest,
+        diagnosis_pb2.CollectFactsResponse,
     )
 
 

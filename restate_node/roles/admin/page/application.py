@@ -2,7 +2,7 @@
 
     GET  /                       redirects browsers to the page
     GET  /ui/…                   page.files
-    POST /ui/api/cluster         page.cluster_map, page.peers
+    POST /ui/api/cluster         page.cluster_map, page.peers, and the diagnosis
     POST /ui/api/activity        page.activity
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
     POST /ui/api/next-runs       when a schedule would run
@@ -17,7 +17,9 @@ are open to all: they contain no data. All addresses are relative, so a proxy ma
 
 from __future__ import annotations
 
+import asyncio
 import re
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Annotated, Final
 from urllib.parse import quote, urlencode
@@ -29,6 +31,7 @@ from starlette.responses import RedirectResponse, Response
 
 from restate_node.access.gate import Gates
 from restate_node.protocol.access.credentials import credentials_of
+from restate_node.protocol.diagnosis.judge import judge
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
 from restate_node.protocol.schedules.definition import next_runs
@@ -47,6 +50,7 @@ from restate_node.roles.admin.sql.errors import QueryError
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
 from restate_node.types.access import AccessRole
+from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.execution.schedule_documents import NewSchedule
 
 _ONLY_READS: Final = re.compile(
@@ -69,6 +73,7 @@ class PageSources:
     read_only: bool
     rule: PageRule
     cluster: ClusterSources
+    facts: Callable[[], Awaitable[ClusterFacts]]
     activity: Activity
     clock: Clock
     gates: Gates
@@ -142,7 +147,7 @@ class PageApplication:
 
     async def _cluster(self, request: Request) -> Response:
         sources, metadata = self._sources, self._sources.cluster.metadata
-        state = await sources.cluster.collector.settled()
+        state, facts = await asyncio.gather(sources.cluster.collector.settled(), sources.facts())
         nodes, table = metadata.nodes.value, metadata.partition_table.value
         changes = () if sources.read_only else _CHANGES
         about = {
@@ -154,8 +159,10 @@ class PageApplication:
             "user": self._logins.user(request),
             "schema_version": metadata.schema.value.version,
             "now_ms": sources.clock.unix_ms(),
+            "diagnosis": judge(facts),
         }
-        return json_response(200, about | cluster_map(nodes, table, metadata.logs.value, state))
+        drawn = cluster_map(nodes, table, metadata.logs.value, state, facts)
+        return json_response(200, about | drawn)
 
     async def _activity(self, _: Request) -> Response:
         try:

@@ -1,7 +1,7 @@
 """The cluster as the page draws it: nodes, partitions with their replicas, and logs.
 
-Pure. It uses only what an admin node has in memory, so the map also works while partitions have no
-leader and the metadata servers have no majority. `static/problems.js` puts it into sentences.
+Pure. It uses only what the nodes have in memory, so the map also works while partitions have no
+leader and the metadata servers have no majority.
 """
 
 from __future__ import annotations
@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterState, NodeEntry
+from restate_node.types.diagnosis.facts import ClusterFacts, NodeFacts
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment
 from restate_node.types.messages.processors import ReplayStatus, RunMode
@@ -19,15 +22,23 @@ from restate_node.types.partitions import PartitionTable
 
 
 def cluster_map(
-    nodes: NodesConfiguration, table: PartitionTable, logs: Logs, state: ClusterState
+    nodes: NodesConfiguration,
+    table: PartitionTable,
+    logs: Logs,
+    state: ClusterState,
+    facts: ClusterFacts,
 ) -> dict[str, Any]:
     """The map, for JSON."""
     alive, replication = state.alive(), table.replication
     workers = len(nodes.with_role(Role.WORKER))
+    reported = {node.name: _reported(node) for node in facts.nodes}
     return {
         "name": nodes.cluster_name,
         "replicas_wanted": workers if replication is None else replication.copies,
-        "nodes": [_node(node, state.nodes.get(node.id)) for node in nodes.members()],
+        "nodes": [
+            _node(node, state.nodes.get(node.id)) | reported.get(node.name, {})
+            for node in nodes.members()
+        ],
         "partitions": [
             _partition(number, alive)
             | {"log": _log(logs.chains.get(partition.log_id), nodes, alive)}
@@ -58,6 +69,13 @@ def _node(node: Node, entry: NodeEntry | None) -> dict[str, Any]:
     }
 
 
+def _reported(facts: NodeFacts) -> dict[str, Any]:
+    vote = facts.vote and (
+        "leader" if facts.vote.leads else "votes" if facts.vote.votes else "none"
+    )
+    return {"free_bytes": facts.disk.free_bytes, "size_bytes": facts.disk.size_bytes, "vote": vote}
+
+
 def _partition(partition: PartitionId, alive: Sequence[AliveNode]) -> dict[str, Any]:
     """The lag of a replica is its distance to the last record that any replica knows of."""
     replicas = {n.node.id: n.processors[partition] for n in alive if partition in n.processors}
@@ -68,11 +86,13 @@ def _partition(partition: PartitionId, alive: Sequence[AliveNode]) -> dict[str, 
         "id": partition,
         "leader": max(leaders, key=lambda node: replicas[node].observed_epoch or 0, default=None),
         "last_lsn": last_lsn,
+        "snapshot_lsn": max((s.archived_lsn or 0 for s in replicas.values()), default=0) or None,
         "replicas": [
             {
                 "node": node,
                 "lag": last_lsn - (status.applied_lsn or 0),
                 "active": status.replay_status is ReplayStatus.ACTIVE,
+                "transfer": status.transfer and msgspec.structs.asdict(status.transfer),
             }
             for node, status in replicas.items()
         ],

@@ -37,7 +37,12 @@ class LimitHandlers:
             if slip := slip_in(rule):
                 raise RequestRefused(400, f"rule {at + 1} of the request: {slip}")
             await asyncio.sleep(0)  # a request may have thousands
-        puts = converted(rules, list[PutRule])
+        try:
+            puts = converted(rules, list[PutRule])
+        except RequestRefused as refusal:
+            if ">= 1" not in str(refusal):
+                raise
+            raise RequestRefused(422, f"{refusal}; to stop calls, pause their queue") from None
         audit(request, *(put.pattern for put in puts))
         with self._control() as flow:
             return json_response(200, await flow.put(puts))

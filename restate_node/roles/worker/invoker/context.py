@@ -12,6 +12,7 @@ from typing import Protocol
 import structlog
 
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
+from restate_node.protocol.invocation.failure_tally import FailureTally
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.sticky_keys import Distance
@@ -50,6 +51,7 @@ class Services:
     slots: Slots = field(kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
+    failing: FailureTally = field(default_factory=FailureTally, kw_only=True)
     distance: Callable[[int], Distance] = field(default=lambda _: Distance.REMOTE, kw_only=True)
     """How far away the leader for a partition key is."""
     cluster_format: ClusterFormat = ALL_FEATURES

@@ -50,6 +50,7 @@ from restate_node.types.execution.attempts import (
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.targets import Target
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,
@@ -119,6 +120,9 @@ class InvocationRun:
                 await self._wait_for_retry()
         except RunIsOver:
             return
+        finally:
+            if self.retry_count and type(self._end) is not BackingOff:
+                self._context.services.failing.forget(self.invocation)
 
     # ------------------------------------------------------------ what the log says
 
@@ -200,7 +204,12 @@ class InvocationRun:
             logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
         if attempt.has_reported:
             self.failures = 0
+            if (failing := self._context.services.failing).causes:
+                failing.progressed(self.invocation, self._called(record.target))
         return result
+
+    def _called(self, target: Target) -> tuple[str, str]:
+        return self.deployment or "", f"{target.service}/{target.handler}"
 
     def _continue_counts(self, record: InvocationRecord) -> None:
         """The run before this one may have ended only to free its slots."""
@@ -245,6 +254,9 @@ class InvocationRun:
             attempts=self.failures,
             then=_shown(step),
         )
+        if isinstance(step, RetryAfter):
+            now_ms, failing = self._context.clock.unix_ms(), self._context.services.failing
+            failing.failed(self.invocation, self._called(target), failure, now_ms, step.delay_ms)
         match step:
             case RetryAfter(delay_ms) if target.scope and delay_ms > SLOT_KEPT_MS_MAX:
                 until_ms = min(self._context.clock.unix_ms() + delay_ms, sys.maxsize)

@@ -105,6 +105,11 @@ class LeaderDuty:
             raise RpcFailure(RpcCode.NOT_READY, self._who_leads())
         return self._work
 
+    @property
+    def is_writing(self) -> bool:
+        """Whether records of this leader or candidate wait for the log."""
+        return self._term is not None and not self._term.appender.is_idle
+
     def stop(self) -> None:
         """Step down, at the end of this life."""
         self._end_term()

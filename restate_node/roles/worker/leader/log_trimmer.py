@@ -100,6 +100,23 @@ class LogTrimmer:
                 if led.partition.id in points:
                     await self._trim(led, points[led.partition.id])
 
+    def why_never(self, epoch: EpochMetadata) -> str | None:
+        """The setting that keeps a log from ever being trimmed. An upgrade or a move does not
+        count: it ends.
+        """
+        context, mode = self._context, self._mode(epoch)
+        if mode is DurabilityMode.NONE:
+            return "worker.durability-mode is none"
+        if mode not in NEEDS_ARCHIVE or epoch.next is not None:
+            return None
+        if context.snapshots is None:
+            reason = f"no snapshot repository is configured, and {self._lack(mode)}"
+            return reason if context.cluster_format.has(Feature.CHECKPOINTS) else None
+        options = context.options.snapshots
+        if options.snapshot_interval_ms is None and options.snapshot_interval_num_records is None:
+            return "worker.snapshots has a destination, but no snapshot-interval"
+        return None
+
     # ------------------------------------------------------------ inside
 
     def _mode(self, epoch: EpochMetadata) -> DurabilityMode:
@@ -134,11 +151,14 @@ class LogTrimmer:
             self._warn(mode)
         return led.archived is not None
 
-    def _warn(self, mode: DurabilityMode) -> None:
-        reason = self._why_not_from_peers() or FEWER_COPIES
+    def _lack(self, mode: DurabilityMode) -> str:
+        """Why the replicas alone do not allow a trim."""
         if self._context.options.durability_mode is not None:
-            reason = f"worker.durability-mode is {mode.value}"
-        if reason not in self._warned:
+            return f"worker.durability-mode is {mode.value}"
+        return self._why_not_from_peers() or FEWER_COPIES
+
+    def _warn(self, mode: DurabilityMode) -> None:
+        if (reason := self._lack(mode)) not in self._warned:
             self._warned.add(reason)
             logger.warning(
                 "logs are not trimmed: no snapshot repository is configured", reason=reason

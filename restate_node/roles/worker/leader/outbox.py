@@ -70,6 +70,11 @@ class Outbox:
         """The outbox has a new message."""
         self._look.set()
 
+    def oldest_ms(self) -> int | None:
+        """When the first message was made that has not arrived. Raises StoreError."""
+        first = messages_from(self._store, next(iter(self._under_way), self._next), 1)
+        return first[0][1].at_ms if first else None
+
     async def run(self) -> None:
         """Deliver until cancelled or a log fails permanently. The rest stays in the outbox."""
         try:

@@ -86,7 +86,7 @@ class LeaderWork:
         self._loop = asyncio.get_running_loop()
         self._schedules = Schedules(store, term, services)
         self._timers = Timers(store, term, context.clock, self._schedules, services.slots.is_held)
-        self._outbox = Outbox(
+        self.outbox = Outbox(
             partition, store, term, context.log, services.partition_table, services.memory.pieces
         )
         self._observer = InvocationObserver(partition.id, store, context)
@@ -107,7 +107,7 @@ class LeaderWork:
             spawn(kind, f"running invocations of partition {number}", self.invoker.begin()),
             spawn(kind, f"timers of partition {number}", self._timers.run()),
             spawn(kind, f"rules of partition {number}", self.rules.run()),
-            spawn(kind, f"outbox of partition {number}", self._outbox.run()),
+            spawn(kind, f"outbox of partition {number}", self.outbox.run()),
             spawn(kind, f"backlogs of partition {number}", self._backlogs.run()),
             spawn(kind, f"open questions of partition {number}", self.requests.sweep()),
         ]
@@ -156,7 +156,7 @@ class LeaderWork:
     def _react(self, effect: RareEffect) -> None:
         match effect:
             case MessageSent():
-                self._outbox.sent()
+                self.outbox.sent()
                 self._observer.message_sent()
             case StopRun(invocation):
                 self.invoker.stop(invocation)

@@ -39,6 +39,7 @@ from restate_node.roles.worker.replica.errors import (
     DamagedStore,
     NoRepository,
     NoSnapshotAvailable,
+    NoSource,
     RebuildOrder,
     SnapshotBeforeTarget,
     StoreAheadOfLog,
@@ -172,7 +173,7 @@ class Bootstrap:
             return
         if isinstance(defect, StoreAheadOfLog):
             self._defect = None  # The next life looks again: the log may have its records back.
-        raise CannotProceed(str(defect))
+        raise NoSource(str(defect))
 
     async def _obey(self, order: RebuildOrder) -> None:
         """An order gets one attempt."""

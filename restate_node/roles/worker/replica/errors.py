@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from restate_node.types import wal
+from restate_node.types.diagnosis.facts import Obstacle
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.offsets import Lsn
@@ -82,6 +83,10 @@ class DamagedStore(CannotProceed):
         )
 
 
+class NoSource(CannotProceed):
+    """A store must be replaced, and nothing can give a new one."""
+
+
 class RebuildOrder(Exception):
     """An operator wants the store replaced. It ends the life of the processor, and then tells the
     operator's call how the rebuild went.
@@ -136,3 +141,12 @@ class UnreadableRecord(CannotProceed):
 
     def __init__(self, lsn: Lsn, reason: str) -> None:
         super().__init__(f"LSN {lsn}: {reason}")
+
+
+def obstacle_of(cause: BaseException) -> Obstacle:
+    """The kind of a failure, for a diagnosis."""
+    if isinstance(cause, GapNotBridged):
+        return Obstacle.TRIM_GAP
+    if isinstance(cause, RecordNotApplied | UnreadableRecord):
+        return Obstacle.RECORD
+    return Obstacle.DAMAGE if isinstance(cause, NoSource) else Obstacle.OTHER

@@ -42,6 +42,9 @@ class LogAppender(Protocol):
     @property
     def is_full(self) -> bool: ...
 
+    @property
+    def is_idle(self) -> bool: ...
+
     async def room(self) -> None:
         """Wait until it is not full."""
         ...

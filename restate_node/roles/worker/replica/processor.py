@@ -42,6 +42,7 @@ from restate_node.roles.worker.replica.errors import (
     RecordNotApplied,
     StoreAheadOfLog,
     TrimGapEncountered,
+    obstacle_of,
 )
 from restate_node.roles.worker.replica.index_building import complete_index
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -55,6 +56,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import NewerFormat
+from restate_node.types.diagnosis.facts import Obstacle
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
@@ -194,6 +196,8 @@ class PartitionProcessor:
         """From when an operator gives it until it was carried out."""
         self._problem: str | None = None
         """Why the last life ended, unless an immediate retry may help."""
+        self.obstacle = Obstacle.OTHER
+        """The kind of that problem."""
         self._peers: PeerStores | None = None
         if context.fabric is not None:
             self._peers = PeerStores(
@@ -385,6 +389,7 @@ class PartitionProcessor:
         is_stuck = parked or isinstance(cause, RecordNotApplied) or self._failures > 2
         if is_stuck and not is_full:
             self._problem = str(cause) or type(cause).__name__
+            self.obstacle = obstacle_of(cause)
         log = logger.bind(partition=self._partition.id, retry_in_s=pause)
         if is_full and self._failures > 1:
             log.debug("processor paused", reason=str(cause))
@@ -403,7 +408,7 @@ class PartitionProcessor:
     def _pause_before_rebuild(self, defect: DamagedStore | StoreAheadOfLog, reason: str) -> float:
         """The pauses grow with each rebuild, because all sources may have the same damage."""
         self._bootstrap.condemn(defect)
-        self._problem = f"its store is being rebuilt: {reason}"
+        self._problem, self.obstacle = f"its store is being rebuilt: {reason}", Obstacle.DAMAGE
         logger.warning(
             "partition store needs a rebuild",
             partition=self._partition.id,

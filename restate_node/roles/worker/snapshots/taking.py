@@ -41,6 +41,7 @@ EXPORTS: Final = "db-snapshots"
 DOWNLOADS: Final = "pp-snapshots"
 CHECK_INTERVAL_S: Final = 1.0
 REFRESH_INTERVAL_S: Final = 30.0
+ANSWER_S_MAX: Final = 5.0
 _RANDOM_BITS: Final = 80
 
 SNAPSHOT_FAILURES: Final = (SnapshotError, ObjectStoreError, StoreError)
@@ -99,6 +100,18 @@ class PartitionSnapshots:
         self._creating = asyncio.Lock()
         self._status: LatestSnapshot | None = None
         self._is_known = False
+        self._asked_at_s: float | None = None
+        """While a read of the repository's list runs."""
+        self._read_failure: str | None = None
+        self._write_failure: str | None = None
+
+    @property
+    def failure(self) -> str | None:
+        """Why the last read or write of the repository has failed, or that a read takes long."""
+        now_s, asked_at_s = self._context.clock.monotonic(), self._asked_at_s
+        is_silent = asked_at_s is not None and now_s - asked_at_s > ANSWER_S_MAX
+        failure = self._read_failure or self._write_failure
+        return failure or ("it does not answer" if is_silent else None)
 
     @property
     def archived(self) -> Lsn | None:
@@ -170,8 +183,15 @@ class PartitionSnapshots:
         return True
 
     async def _refresh(self) -> LatestSnapshot | None:
-        self._status = await self._repository.status(self._partition.id)
-        self._is_known = True
+        self._asked_at_s = self._context.clock.monotonic()
+        try:
+            self._status = await self._repository.status(self._partition.id)
+        except SNAPSHOT_FAILURES as error:
+            self._read_failure = str(error)
+            raise
+        finally:
+            self._asked_at_s = None
+        self._is_known, self._read_failure = True, None
         return self._status
 
     async def _publish(self) -> RetainedSnapshot:
@@ -190,10 +210,13 @@ class PartitionSnapshots:
                 log_id=self._partition.log_id,
                 written=self._store.format,  # read behind the export, which may hold later records
             )
+        except (SnapshotError, ObjectStoreError) as error:
+            self._write_failure = str(error)
+            raise
         finally:
             with suppress(StoreError):  # The next start removes any leftovers.
                 await directory.clear()
-        self._status = published.status
+        self._status, self._write_failure = published.status, None
         self._jitter = self._context.rng.random()
         logger.info(
             "snapshot published" if published.is_new else "newer snapshot already stored",

@@ -15,12 +15,17 @@ import ssl
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
 from restate_node.runtime.real.sockets.trust import with_usual_trust
+from restate_node.types.diagnosis.facts import CertificateFacts
+from restate_node.types.durations import duration_text
 from restate_node.types.options.tls import TlsOptions
+
+if TYPE_CHECKING:
+    from restate_node.runtime.real.sockets.validity import Validity
 
 logger = structlog.get_logger(__name__)
 
@@ -48,12 +53,20 @@ class Certificates:
         self._options = options
         self._read = self._contents()
         self.newest = self._load()
+        self._first = self._validities = self._read_validities()
+        self._warned: set[tuple[str, bool]] = set()
+        self._warn_of_expiry()
+
+    def expiries(self) -> tuple[CertificateFacts, ...]:
+        """When the certificates in use expire."""
+        return tuple(one.facts(is_renewed=one not in self._first) for one in self._validities)
 
     async def refresh(self) -> None:
         """Check the files for changes regularly, until cancelled."""
         while True:
             await asyncio.sleep(self._options.refresh_interval_ms / 1000)
             self.refresh_once()
+            self._warn_of_expiry()
 
     def use(self, options: TlsOptions) -> None:
         """Take these files from now on, and look at them at once."""
@@ -72,8 +85,29 @@ class Certificates:
                 "certificate reload failed; the old certificates stay in use", reason=str(error)
             )
             return
-        self._read = found
+        self._read, self._warned = found, set()
+        self._validities = self._read_validities()
         logger.info("certificates reloaded", file=self._options.cert_file)
+
+    def _read_validities(self) -> list[Validity]:
+        # The library takes 7 MB, so only a node with TLS loads it.
+        from restate_node.runtime.real.sockets.validity import validities
+
+        chain, _, *authorities = self._read
+        files = dict(zip(self._options.ca_files, authorities, strict=True))
+        return validities(self._options.cert_file or "", chain, files)
+
+    def _warn_of_expiry(self) -> None:
+        """Once before the end, and once after it."""
+        for one in self.expiries():
+            has_expired = one.left_ms <= 0
+            if one.needs_renewal and (one.file, has_expired) not in self._warned:
+                self._warned.add((one.file, has_expired))
+                if has_expired:
+                    logger.warning("certificate has expired: replace it", file=one.file)
+                else:
+                    left = duration_text(one.left_ms // 1000 * 1000)
+                    logger.warning("certificate expires soon: replace it", file=one.file, left=left)
 
     def _contents(self) -> tuple[bytes, ...]:
         options = self._options
@@ -110,7 +144,6 @@ class Certificates:
 
     def _check_usage(self) -> None:
         """Other nodes would only reset the connection, and not say why."""
-        # The library takes 7 MB, so only a node with TLS loads it.
         from cryptography import x509
         from cryptography.x509.oid import ExtendedKeyUsageOID
 

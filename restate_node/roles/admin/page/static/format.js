@@ -16,11 +16,11 @@ export function duration(ms) {
   return `${number(value < 10 ? value : Math.round(value))}\u00a0${unit}`;
 }
 
+const SIZES = Object.entries({ TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024 });
+
 export function size(bytes) {
-  if (bytes < 1024) return `${bytes}\u00a0B`;
-  return bytes < 2 ** 20
-    ? `${number(bytes / 1024)}\u00a0KiB`
-    : `${number(bytes / 2 ** 20)}\u00a0MiB`;
+  const [unit, factor] = SIZES.find(([, factor]) => bytes >= factor) ?? ["B", 1];
+  return `${number(bytes / factor)}\u00a0${unit}`;
 }
 
 export const fromHex = (hex) => (hex.match(/\w\w/g) ?? []).map((pair) => parseInt(pair, 16));

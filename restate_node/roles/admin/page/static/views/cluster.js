@@ -1,31 +1,43 @@
 // The cluster map: a row for each node with a square for each partition, and the logs.
 
 import { h } from "../dom.js";
-import { count, duration, number } from "../format.js";
-import { problems } from "../problems.js";
+import { count, duration, number, size } from "../format.js";
+import { findingNotice, isProblem } from "../problems.js";
 import { session } from "../session.js";
-import { badge, card, heading, muted, notice, table } from "../widgets.js";
+import { badge, card, heading, muted, table } from "../widgets.js";
 
 const PARTS = { leader: "leads", follower: "follows", behind: "catches up", absent: "no replica" };
+const VOTES = { leader: "leads", votes: "votes", none: "does not vote" };
+const ON_TOP_MAX = 3;
 
 export function clusterView() {
   const about = () =>
     `As ${session.cluster.node} sees it · restate-node ${session.version.restate_node_version}`;
   return {
     title: "Cluster",
-    render: () => [heading("Cluster", about()), problemNotices(), nodesCard(), partitionsCard()],
+    render() {
+      const { findings } = session.cluster.diagnosis;
+      return [
+        heading("Cluster", about()),
+        findings.filter(isProblem).map(findingNotice),
+        nodesCard(),
+        machinesCard(),
+        partitionsCard(),
+        findings.filter((finding) => !isProblem(finding)).map(findingNotice),
+      ];
+    },
   };
 }
 
-export const problemNotices = (more) =>
-  problems(session.cluster).map(({ tone, title, advice, command }) =>
-    notice(
-      tone,
-      h("strong", title),
-      h("p", advice),
-      h("p.actions", more, command && muted("Details: ", h("code", command))),
-    ),
-  );
+/** The worst findings, without notes. */
+export function problemNotices(more) {
+  const problems = session.cluster.diagnosis.findings.filter(isProblem);
+  const others = problems.length - ON_TOP_MAX;
+  return [
+    problems.slice(0, ON_TOP_MAX).map(findingNotice),
+    others > 0 && h("p.actions", muted(count(others, "more problem")), more),
+  ];
+}
 
 const byName = (a, b) => a.name.localeCompare(b.name, "en", { numeric: true });
 const replicaOn = (node, { replicas }) => replicas.find((replica) => replica.node === node.id);
@@ -91,13 +103,52 @@ export function nodesCard(aside) {
   );
 }
 
+function name(id) {
+  const node = session.cluster.nodes.find((known) => known.id === id);
+  return node ? `${node.name}${node.alive ? "" : " (silent)"}` : `N${id} (removed)`;
+}
+
+function disk({ free_bytes, size_bytes }) {
+  if (!size_bytes) return "–";
+  const used = `${Math.round(100 * (1 - free_bytes / size_bytes))}\u00a0% of ${size(size_bytes)}`;
+  return [`${size(free_bytes)} free`, h("small", `${used} used`)];
+}
+
+function links({ alive, broken_links }) {
+  const broken = ({ to, through }) =>
+    h(
+      "div",
+      badge(through === null ? "bad" : "warn", `Not to ${name(to)}`),
+      h("small", through === null ? "no detour" : `detour through ${name(through)}`),
+    );
+  return alive ? (broken_links.length ? broken_links.map(broken) : "none broken") : "–";
+}
+
+function machinesCard() {
+  const ofRole = (role, text) => (node) => (node.roles.includes(role) ? text(node) : "–");
+  return card(
+    "Roles, disks and links",
+    null,
+    table(session.cluster.nodes.toSorted(byName), [
+      ["Node", (node) => [h("strong", node.name), h("small", node.address)]],
+      ["Release", ({ version }) => (version ?? "0.1.0").split("+")[0]],
+      ["Metadata", ofRole("metadata-server", (node) => VOTES[node.vote] ?? node.metadata_state)],
+      ["Log server", ofRole("log-server", (node) => node.storage_state)],
+      ["Worker", ofRole("worker", (node) => node.worker_state)],
+      ["Disk", disk],
+      ["Links", links],
+    ]),
+  );
+}
+
+function follower({ node, lag, transfer }) {
+  if (!transfer) return name(node) + (lag ? ` (${number(lag)} behind)` : "");
+  const { received_bytes, size_bytes, source } = transfer;
+  return `${name(node)} (has ${size(received_bytes)} of ${size(size_bytes)} from ${name(source)})`;
+}
+
 function partitionsCard() {
-  const { nodes, partitions } = session.cluster;
-  function name(id) {
-    const node = nodes.find((known) => known.id === id);
-    return node ? `${node.name}${node.alive ? "" : " (silent)"}` : `N${id} (removed)`;
-  }
-  const follower = ({ node, lag }) => name(node) + (lag ? ` (${number(lag)} behind)` : "");
+  const { partitions } = session.cluster;
   return card(
     "Partitions and their logs",
     null,
@@ -113,6 +164,7 @@ function partitionsCard() {
             .join(", ") || "–",
       ],
       ["Last record", ({ last_lsn }) => number(last_lsn), "number"],
+      ["Snapshot to", ({ snapshot_lsn }) => (snapshot_lsn ? number(snapshot_lsn) : "–"), "number"],
       ["Sequencer", ({ log }) => (log ? name(log.sequencer) : "–")],
       ["Nodeset", ({ log }) => log?.nodeset.map(name).join(", ") ?? "–"],
       [

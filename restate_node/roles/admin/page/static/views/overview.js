@@ -42,7 +42,7 @@ export function overview() {
     ];
     return [
       heading("Overview", sizes.join(" · ")),
-      problemNotices(link(to("cluster"), "Show nodes and partitions")),
+      problemNotices(link(to("cluster"), "Show all")),
       isNew ? firstSteps() : [tiles(), activity && failures(), servicesCard()],
       nodesCard(link(to("cluster"), "Partitions and logs")),
     ];

@@ -1,0 +1,61 @@
+"""Asks all members for their facts, at the same time. It needs no leader and no metadata server.
+
+A node before format 3 does not know the question. It is asked for the state of its processors and
+of its metadata server instead, so that a diagnosis can pace a rolling upgrade.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+from restate_node.fabric.fabric import Fabric
+from restate_node.protocol.diagnosis.documents import replica_of, vote_of
+from restate_node.types.data_format import Feature, format_of
+from restate_node.types.diagnosis.facts import DiskFacts, GetFacts, NodeFacts, Silence
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.metadata import MetadataServerStatus, MetadataServerStatusRequest
+from restate_node.types.messages.processors import GetNodeState, NodeState
+from restate_node.types.nodes import Node, Role
+
+TIMEOUT_S: Final = 1.25
+DETAILS_TIMEOUT_S: Final = 5.0
+
+
+async def ask_members(
+    fabric: Fabric, members: Iterable[Node], request: GetFacts
+) -> list[NodeFacts | Silence]:
+    """One answer or silence for each member. Cancellation-safe."""
+    return await asyncio.gather(*(_ask(fabric, member, request) for member in members))
+
+
+async def _ask(fabric: Fabric, member: Node, request: GetFacts) -> NodeFacts | Silence:
+    timeout_s = DETAILS_TIMEOUT_S if request.with_details else TIMEOUT_S
+    try:
+        async with asyncio.timeout(timeout_s):
+            if format_of(member.binary_version) < Feature.FACTS.since:
+                return await _ask_earlier_release(fabric, member)
+            return await fabric.call(member.id, request, NodeFacts, timeout_s=2 * timeout_s)
+    except TimeoutError:
+        return Silence(member.name, f"no answer within {timeout_s:g} s")
+    except RpcFailure as failure:
+        if "connection refused" in failure.message.lower():
+            return Silence(member.name, "connection refused", is_refused=True)
+        return Silence(member.name, failure.message)
+
+
+async def _ask_earlier_release(fabric: Fabric, member: Node) -> NodeFacts:
+    state = await fabric.call(member.id, GetNodeState(), NodeState, timeout_s=TIMEOUT_S)
+    vote = None
+    if member.has_role(Role.METADATA_SERVER):
+        request = MetadataServerStatusRequest()
+        status = await fabric.call(member.id, request, MetadataServerStatus, timeout_s=TIMEOUT_S)
+        vote = vote_of(member.id, status)
+    return NodeFacts(
+        member.name,
+        uptime_ms=state.uptime_s * 1000,
+        disk=DiskFacts(is_full=state.disk_is_full),
+        vote=vote,
+        replicas=tuple(map(replica_of, state.processors)),
+    )

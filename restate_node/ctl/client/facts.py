@@ -1,0 +1,89 @@
+"""Collects the facts of a cluster for a diagnosis. It never raises: silence is a fact, too.
+
+the given addresses ─▶ each asks all members      works wherever the operator is
+members still missing ─▶ asked directly           tells a node that is cut off from a dead one
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from restate_node.ctl.client.connection import Cluster
+from restate_node.ctl.client.link import Link
+from restate_node.ctl.errors import CallFailed, CtlError
+from restate_node.protocol.diagnosis.documents import joined
+from restate_node.types.diagnosis.facts import ClusterFacts, Silence
+from restate_node.types.nodes import Node
+from restate_node.wire.pb.diagnosis_pb2 import CollectFactsRequest
+from restate_node.wire.pb.methods import DiagnosisSvc
+
+FIRST_TIMEOUT_S: Final = 2.5
+DIRECT_TIMEOUT_S: Final = 1.0
+DETAILS_TIMEOUT_S: Final = 10.0
+UNSUPPORTED: Final = "its release cannot collect a diagnosis"
+
+
+async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> ClusterFacts:
+    """One document. Without details, it takes at most the two timeouts."""
+    cluster.forgive()
+    request = CollectFactsRequest(with_details=with_details)
+    given = {str(address): cluster.link(address) for address in cluster.addresses}
+    facts = await _ask_each(cluster, given, request, FIRST_TIMEOUT_S)
+    if cluster.single:
+        return facts
+    if facts.layout is None and any(one.reason == UNSUPPORTED for one in facts.silences):
+        with suppress(CtlError):  # A member that was upgraded may know the way.
+            links = _links(cluster, (await cluster.nodes_configuration()).members())
+            facts = joined([facts, await _ask_each(cluster, links, request, FIRST_TIMEOUT_S)])
+    answered = {node.name for node in facts.nodes}
+    missing = [m for m in facts.layout.members if m.name not in answered] if facts.layout else []
+    request.only_own = True
+    direct = await _ask_each(cluster, _links(cluster, missing), request, DIRECT_TIMEOUT_S)
+    return joined([facts, _of_the_same_cluster(direct, facts)])
+
+
+def _links(cluster: Cluster, members: Iterable[Node]) -> dict[str, Link]:
+    links: dict[str, Link] = {}
+    for member in members:
+        with suppress(CtlError):  # An address that only its peers can use.
+            links[member.name] = cluster.link_to(member)
+    return links
+
+
+def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFacts:
+    """From the operator's machine, an advertised address may lead to another cluster."""
+    is_other = direct.layout and first.layout and direct.layout.identity != first.layout.identity
+    return first if is_other else direct
+
+
+async def _ask_each(
+    cluster: Cluster, links: dict[str, Link], request: CollectFactsRequest, timeout_s: float
+) -> ClusterFacts:
+    timeout_s = DETAILS_TIMEOUT_S if request.with_details else timeout_s
+    answers = await asyncio.gather(
+        *(_ask(cluster, name, link, request, timeout_s) for name, link in links.items())
+    )
+    silences = tuple(answer for answer in answers if isinstance(answer, Silence))
+    own = ClusterFacts(silences=silences)
+    return joined([*(answer for answer in answers if isinstance(answer, ClusterFacts)), own])
+
+
+async def _ask(
+    cluster: Cluster, name: str, link: Link, request: CollectFactsRequest, timeout_s: float
+) -> ClusterFacts | Silence:
+    try:
+        async with asyncio.timeout(timeout_s):
+            answer = await cluster.call(link, DiagnosisSvc.CollectFacts, request)
+        return msgspec.json.decode(answer.document, type=ClusterFacts)
+    except TimeoutError:
+        return Silence(name, f"no answer within {timeout_s:g} s")
+    except CallFailed as failure:
+        reason = UNSUPPORTED if failure.status == "UNIMPLEMENTED" else failure.reason
+        return Silence(name, reason.removeprefix("unavailable: "), failure.refused)
+    except msgspec.MsgspecError as error:
+        return Silence(name, f"its facts cannot be read ({error}): use a newer restatectl")

@@ -1,0 +1,56 @@
+"""A diagnosis as text. The first line has the verdict, the cause and the next command."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from restate_node.ctl.errors import one_line
+from restate_node.protocol.diagnosis.words import counted
+from restate_node.types.diagnosis.facts import ClusterFacts
+from restate_node.types.diagnosis.findings import (
+    NO_RISK,
+    Diagnosis,
+    Finding,
+    Severity,
+    Verdict,
+)
+
+BRIEF_FINDINGS_MAX: Final = 3
+
+
+def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:
+    """All findings, each with its evidence."""
+    if is_healthy := diagnosis.verdict is Verdict.HEALTHY:
+        yield _healthy(facts)
+    for number, finding in enumerate(diagnosis.findings):
+        if number or is_healthy:
+            yield ""
+        yield headline(diagnosis, finding)
+        yield from (f"  - {one_line(line)}" for line in finding.evidence)
+        if finding.remedy.risk != NO_RISK:
+            yield f"  Risk: {finding.remedy.risk}"
+        yield f"  See docs/troubleshooting.md#{finding.code}"
+
+
+def verdict_lines(diagnosis: Diagnosis) -> Iterator[str]:
+    """The verdict and the worst findings, for the end of `status`."""
+    found = [one for one in diagnosis.findings if one.severity is not Severity.NOTE]
+    more = " (`restatectl doctor` has the details)" if found else ""
+    yield f"Verdict: {diagnosis.verdict.value}{more}"
+    yield from (headline(diagnosis, finding) for finding in found[:BRIEF_FINDINGS_MAX])
+    if len(found) > BRIEF_FINDINGS_MAX:
+        yield f"and {counted(len(found) - BRIEF_FINDINGS_MAX, 'more finding')}"
+
+
+def headline(diagnosis: Diagnosis, finding: Finding) -> str:
+    """One line with the cause, its effect and the remedy."""
+    label = diagnosis.verdict if diagnosis.verdict is Verdict.UNKNOWN else finding.severity
+    remedy = finding.remedy
+    return one_line(f"{label.value}: {finding.summary} {remedy.action} `{remedy.command}`.")
+
+
+def _healthy(facts: ClusterFacts) -> str:
+    assert facts.layout is not None, "a healthy cluster has one"
+    nodes, partitions = len(facts.layout.members), facts.layout.partitions
+    return f"healthy: {counted(nodes, 'node')}, {counted(partitions, 'partition')} with leaders."

@@ -1,0 +1,21 @@
+"""The parts of a bundle that only people read: configuration, metrics and the last log lines."""
+
+from __future__ import annotations
+
+from restate_node.node.diagnosing.own_facts import option_texts
+from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.runtime.real.control_plane.handlers import PageHandler
+from restate_node.runtime.recent_lines import RECENT_LINES
+from restate_node.types.diagnosis.facts import Details
+from restate_node.types.options.settings import HIDDEN, Kind, walk
+
+
+async def read_details(live: LiveSettings, metrics_page: PageHandler) -> Details:
+    """Without secrets, and without the headers that the node sends."""
+    texts = option_texts(live.options)
+    for key, about, value in walk(live.options):
+        if about.kind is Kind.HEADERS and value:
+            texts[key] = HIDDEN
+    lines = (await metrics_page()).body.decode().splitlines()
+    samples = tuple(line for line in lines if not line.startswith("#"))
+    return Details(texts, samples, RECENT_LINES.texts())

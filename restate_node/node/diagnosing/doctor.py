@@ -1,0 +1,93 @@
+"""Collects the facts of the cluster on one node, and judges them regularly for metric and log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from restate_node.cluster.fact_collection import ask_members
+from restate_node.node.bare_node import BareNode
+from restate_node.node.diagnosing.own_facts import OwnFacts
+from restate_node.node.running_node import RunningNode
+from restate_node.protocol.diagnosis.changes import OpenFindings
+from restate_node.protocol.diagnosis.documents import layout_of
+from restate_node.protocol.diagnosis.judge import judge
+from restate_node.runtime.meters import Readings
+from restate_node.types import metrics
+from restate_node.types.diagnosis.facts import ClusterFacts, GetFacts, NodeFacts, Silence
+from restate_node.types.diagnosis.findings import Severity
+
+logger = structlog.get_logger(__name__)
+
+ROUND_S: Final = 5.0
+FRESH_S: Final = 0.5
+"""Open pages share a document for so long."""
+FACTS_ONLY: Final = GetFacts()
+
+
+class Doctor:
+    """Every node has one. An admin node also runs `watch`."""
+
+    def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
+        self.own = OwnFacts(node, running)
+        self._node = node
+        self._running = running
+        self._collecting = asyncio.Lock()
+        self._recent: tuple[float, ClusterFacts] | None = None
+        self._counts = Counter[tuple[str, Severity]]()
+        node.fabric.router.serve(GetFacts, lambda _, request: self.own.read(request))
+
+    async def collect(
+        self, request: GetFacts = FACTS_ONLY, *, only_own: bool = False
+    ) -> ClusterFacts:
+        """The facts of this node and of all other members. Cancellation-safe."""
+        node, cache, running = self._node, self._node.cache, self._running()
+        others = [one for one in cache.nodes.value.members() if one.name != node.options.node_name]
+        asked = () if only_own or running is None else others
+        own, answers = await asyncio.gather(
+            self.own.read(request), ask_members(node.fabric, asked, request)
+        )
+        nodes, logs, table = cache.nodes.value, cache.logs.value, cache.partition_table.value
+        return ClusterFacts(
+            (node.ports.clock if running is None else running.membership.clock).unix_ms(),
+            layout_of(nodes, logs, table) if nodes.version else None,
+            (own, *(answer for answer in answers if isinstance(answer, NodeFacts))),
+            tuple(answer for answer in answers if isinstance(answer, Silence)),
+        )
+
+    async def recent(self) -> ClusterFacts:
+        """As `collect`, at a cost that does not grow with the number of callers."""
+        clock = self._node.ports.clock
+        async with self._collecting:
+            if self._recent is None or clock.monotonic() - self._recent[0] > FRESH_S:
+                facts = await self.collect()
+                self._recent = clock.monotonic(), facts
+            return self._recent[1]
+
+    async def watch(self) -> None:
+        """Until cancelled. These rounds also give the nodes their earlier values."""
+        await self._node.ready.until(bool)
+        self._node.ports.meters.readers.append(self._read)
+        findings = OpenFindings()
+        while True:
+            await asyncio.sleep(ROUND_S)
+            diagnosis = judge(await self.recent())
+            self._counts = Counter(dict.fromkeys(self._counts, 0))
+            self._counts.update((one.code, one.severity) for one in diagnosis.findings)
+            begun, ended = findings.update(diagnosis.findings)
+            for one in ended:
+                logger.info("finding ended", code=one.code, severity=one.severity.value)
+            for one in begun:
+                about = logger.bind(code=one.code, severity=one.severity.value, summary=one.summary)
+                if one.severity is Severity.NOTE:
+                    about.info("finding began")
+                else:
+                    about.warning("finding began")
+
+    def _read(self) -> Readings:
+        for (code, severity), count in self._counts.items():
+            yield (metrics.FINDINGS, code, severity.value), count

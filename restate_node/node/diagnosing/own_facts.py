@@ -1,0 +1,120 @@
+"""Reads the facts of this node from its parts. It works from the first moment of the process."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.cluster.membership import Membership
+from restate_node.node.bare_node import BareNode
+from restate_node.node.config.values import render
+from restate_node.node.running_node import RunningNode
+from restate_node.protocol.diagnosis.documents import vote_of
+from restate_node.protocol.diagnosis.shared_options import shared_option
+from restate_node.protocol.diagnosis.trends import DISK_SPANS_S, Trend, full_in_ms
+from restate_node.roles.log_server.service import LogServer, LogServerState
+from restate_node.runtime.ports import StoreError
+from restate_node.types.diagnosis.facts import (
+    Details,
+    DiskFacts,
+    GetFacts,
+    Link,
+    LogStoreFacts,
+    NodeFacts,
+    PeerFacts,
+    SecurityFacts,
+)
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.gossip import NodeLiveness
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.settings import walk, without_secrets
+
+DISK_STEP_S: Final = 4.0
+
+
+class OwnFacts:
+    """`running` returns None while the node starts."""
+
+    def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
+        self.security: Callable[[], SecurityFacts] = SecurityFacts
+        self.details: Callable[[], Awaitable[Details]] | None = None
+        """Only a real process has these two, and sets them."""
+        self._node = node
+        self._running = running
+        self._free = Trend[int](max(DISK_SPANS_S), DISK_STEP_S)
+        self._shared: tuple[NodeOptions, dict[str, str]] | None = None
+
+    async def read(self, request: GetFacts) -> NodeFacts:
+        """Cancellation-safe."""
+        node, running = self._node, self._running()
+        me, server = node.cache.me, node.metadata_server
+        facts = NodeFacts(
+            str(node.options.node_name),
+            is_ready=node.ready.value,
+            is_stopping=node.tasks.is_stopping or (running is not None and not node.ready.value),
+            awaits_provisioning=node.belongs_to_cluster() is False,
+            uptime_ms=node.uptime_s * 1000,
+            disk=self._disk(),
+            vote=server and vote_of(me and me.id, server.status()),
+            security=self.security(),
+            options=self._shared_options(),
+            details=await self.details() if request.with_details and self.details else None,
+        )
+        if running is None or me is None:
+            return facts
+        log_store = running.log_server and _log_store(running.log_server.server)
+        facts = replace(facts, peers=_peers(me.id, running.membership), log_store=log_store)
+        if running.worker is None:
+            return facts
+        worker = running.worker.partitions.facts
+        return replace(facts, replicas=worker.replicas(), work=await worker.work())
+
+    def _disk(self) -> DiskFacts:
+        is_full, now_s = not self._node.disk_watch.has_room, self._node.ports.clock.monotonic()
+        with suppress(StoreError):  # a broken disk must not hide the other facts
+            space = self._node.ports.disk.space()
+            self._free.note(space.free_bytes, now_s)
+            forecast_ms = full_in_ms(self._free, space.free_bytes, now_s)
+            return DiskFacts(space.free_bytes, space.size_bytes, is_full, forecast_ms)
+        return DiskFacts(is_full=is_full)
+
+    def _shared_options(self) -> dict[str, str]:
+        options = self._node.live.options
+        if self._shared is None or self._shared[0] is not options:
+            values = {
+                key: text
+                for key, text in option_texts(options).items()
+                if (shared := shared_option(key)) and shared.role in (None, *options.roles)
+            }
+            self._shared = options, values
+        return self._shared[1]
+
+
+def option_texts(options: NodeOptions) -> dict[str, str]:
+    """All options without their secrets. The text of an unset one is empty."""
+    return {
+        key: "" if value is None else render(about, value).strip('"')
+        for key, about, value in walk(without_secrets(options))
+    }
+
+
+def _peers(me: PlainNodeId, membership: Membership) -> PeerFacts:
+    states, now_ms = membership.states.value, membership.clock.unix_ms()
+    away = {n for n, state in states.items() if n != me and state is NodeLiveness.DEAD}
+    away |= membership.out_of_reach.value
+    return PeerFacts(
+        tuple(sorted(away)),
+        tuple(n for n, state in sorted(states.items()) if state is NodeLiveness.SUSPECT),
+        tuple(Link(to.target, to.through) for to in membership.broken_links() if to.source == me),
+        {n: now_ms - seen_ms for n in away if (seen_ms := membership.last_seen_ms(n)) is not None},
+        dict(membership.wrong_clocks()),
+    )
+
+
+def _log_store(server: LogServer) -> LogStoreFacts:
+    has_failed = server.state is LogServerState.FAIL_SAFE
+    syncing_ms = round(server.writer.syncing_s * 1000)
+    return LogStoreFacts(has_failed, syncing_ms, server.damage.text, server.writer.is_paused)

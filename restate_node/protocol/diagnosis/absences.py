@@ -1,0 +1,128 @@
+"""Rules about members that do not take part, and about the links between the others."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.situation import Situation
+from restate_node.protocol.diagnosis.words import by_number, listed, node_ids, nodes_listed, span
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.ids import PlainNodeId
+
+RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
+
+
+def down(situation: Situation) -> Iterator[Finding]:
+    """A node that has lost its data stops at its start: `stores` reports that."""
+    nodes = [n for n, s in situation.silent.items() if s.is_refused and n not in situation.lost]
+    if nodes:
+        state = f"{by_number(nodes, 'is', 'are')} down"
+        start = f"Start {by_number(nodes, 'it', 'them')} again."
+        yield _silent(Code.NODE_DOWN, situation, nodes, state, start)
+
+
+def unresponsive(situation: Situation) -> Iterator[Finding]:
+    """Timeouts cannot tell a paused process from a lost machine."""
+    nodes = [n for n, s in situation.silent.items() if not s.is_refused and n not in situation.lost]
+    if nodes:
+        state = f"{by_number(nodes, 'does', 'do')} not answer (paused, cut off or gone)"
+        check = f"Check process, machine and network, and restart {by_number(nodes, 'it', 'them')}."
+        yield _silent(Code.NODE_UNRESPONSIVE, situation, nodes, state, check)
+
+
+def _silent(
+    code: Code, situation: Situation, nodes: Collection[PlainNodeId], state: str, action: str
+) -> Finding:
+    return code.finding(
+        situation.severity,
+        node_ids(nodes),
+        f"{situation.named(nodes)} {state}: {situation.effect}.",
+        (*(_silence(situation, node) for node in sorted(nodes)), *situation.symptoms()),
+        _without(situation, nodes, action),
+    )
+
+
+def _silence(situation: Situation, node: PlainNodeId) -> str:
+    heard = (answer.peers.silent_ms.get(node) for answer in situation.answers.values())
+    silent_ms = min((ms for ms in heard if ms is not None), default=None)
+    last = "" if silent_ms is None else f"; last heard {span(silent_ms)} ago"
+    return f"N{node} at {situation.members[node].address}: {situation.silent[node].reason}{last}"
+
+
+def _without(situation: Situation, nodes: Collection[PlainNodeId], action: str) -> Remedy:
+    """The action, and how to continue if the nodes never return."""
+    gone = f"{action} If {by_number(nodes, 'it is', 'they are')} gone for good, run"
+    voting = situation.voting.intersection(situation.voters)
+    if not situation.outage.metadata:
+        return Remedy(gone, f"restatectl nodes retire N{min(nodes)}", RETIREMENT_RISK)
+    if voting and 2 * len(voting) <= len(situation.voters):
+        risk = "It only shows what may be lost. With `--accept-loss` that cannot be undone."
+        return Remedy(gone, f"restatectl metadata-server recover --from N{min(voting)}", risk)
+    return Remedy(f"{action} Then run", WAIT)
+
+
+def cut_off(situation: Situation) -> Iterator[Finding]:
+    if nodes := situation.cut_off:
+        gaps = (
+            f"N{node} cannot reach {nodes_listed(answer.peers.out_of_reach)}"
+            for node, answer in sorted(situation.answers.items())
+            if answer.peers.out_of_reach
+        )
+        state = f"{by_number(nodes, 'is', 'are')} cut off from {nodes_listed(situation.present)}"
+        yield Code.NODE_CUT_OFF.finding(
+            situation.severity,
+            node_ids(nodes),
+            f"{situation.named(nodes)} {state}: {situation.effect}.",
+            (*gaps, *situation.symptoms()),
+            Remedy("Mend the network between the nodes, and then run", WAIT),
+        )
+
+
+def starting(situation: Situation) -> Iterator[Finding]:
+    returned = {n for answer in situation.present.values() for n in answer.peers.on_probation}
+    changing = situation.answers.keys() - situation.present.keys() - situation.cut_off
+    if nodes := (changing | returned.intersection(situation.present)) - situation.lost:
+        answers = {node: situation.answers[node] for node in sorted(nodes)}
+        doing = "stopping" if all(a.is_stopping for a in answers.values()) else "starting"
+        uptimes = (f"N{node} has run for {span(a.uptime_ms)}" for node, a in answers.items())
+        yield Code.NODE_STARTING.finding(
+            situation.severity,
+            node_ids(nodes),
+            f"{situation.named(nodes)} {by_number(nodes, 'is', 'are')} {doing}: "
+            f"{situation.effect}.",
+            (*uptimes, *situation.symptoms()),
+            Remedy("If this lasts, read the log of the node. To wait, run", WAIT),
+        )
+
+
+def broken_links(situation: Situation) -> Iterator[Finding]:
+    links = [
+        (node, link)
+        for node, answer in situation.present.items()
+        for link in answer.peers.broken_links
+        if link.to in situation.present
+    ]
+    if not links:
+        return
+    pairs = sorted({(min(node, link.to), max(node, link.to)) for node, link in links})
+    relays = [link.through for _, link in links if link.through is not None]
+    has_detours = len(relays) == len(links)
+    effect = "the calls that need it wait"
+    if has_detours:
+        effect = f"calls continue through {nodes_listed(relays)}"
+    between = listed(f"between N{one} and N{other}" for one, other in pairs)
+    yield Code.LINK_BROKEN.finding(
+        Severity.WARNING if has_detours else Severity.ERROR,
+        node_ids(node for pair in pairs for node in pair),
+        f"The link {between} is broken: {effect}.",
+        (
+            f"N{n} cannot reach N{link.to} at {situation.members[link.to].address}"
+            for n, link in links
+        ),
+        Remedy("Mend the network between these nodes, and then run", WAIT),
+    )
+
+
+RULES: Final = (down, unresponsive, cut_off, starting, broken_links)

@@ -1,0 +1,279 @@
+"""Every kind of finding. `docs/troubleshooting.md` is generated from this.
+
+Codes are permanent, because alerts and scripts match them. Among findings of one severity, the
+order here decides: a kind stands before those that it can cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import Enum
+from typing import Final
+
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+
+EVIDENCE_MAX: Final = 8
+WAIT: Final = "restatectl doctor --wait 2m"
+"""The command of a remedy whose action happens outside of the cluster."""
+
+
+class Code(Enum):
+    """Each has a meaning, and advice with more than the remedy of a finding can say."""
+
+    NO_ANSWER = (
+        "No node at the given addresses has answered, so the state of the cluster is unknown.",
+        "Check `--addresses` and the options for TLS. Name several nodes, so that one is enough. "
+        "Nodes of release 0.2.0 and older take part in a diagnosis, but cannot collect one.",
+    )
+    NOT_JOINED = (
+        "The nodes that answer have not joined a cluster since their start.",
+        "New nodes wait until they are [provisioned](cluster.md). A node that was a member waits "
+        "for a majority of the metadata servers: start these, or "
+        "[continue without them](operations.md#metadata-without-a-majority).",
+    )
+    CERTIFICATE_EXPIRED = (
+        "The certificate of a node, or of the authority that signed it, has expired. Open "
+        "connections still work, and new ones fail.",
+        "Replace the files. Nodes read them again without a restart; see [Security](security.md).",
+    )
+    RECORDS_LOST = (
+        "So many log servers have lost their data that some records may have no copy left.",
+        "Bring back one of the disks if you can. Otherwise the "
+        "[repair](operations.md#a-log-server-that-lost-its-data) saves what is left, and names the "
+        "records that are lost.",
+    )
+    REPLICATION_TOO_HIGH = (
+        "Logs need more copies than the working log servers can store, so they take no records.",
+        "Start or add log servers, or [lower the replication](cluster.md#changing-the-replication)."
+        " When you raise it again, old records get their copies.",
+    )
+    LOG_DATA_LOST = (
+        "A log server has lost its records, or has returned with an older copy of them.",
+        "[Repair it](operations.md#a-log-server-that-lost-its-data) from the other log servers, or "
+        "[retire it](cluster.md#replacing-a-node-that-is-gone).",
+    )
+    NODE_DOWN = (
+        "No process listens at the address of a member.",
+        "Start the node. If it stops again, its last line says why; see "
+        "[Start errors](start-errors.md). "
+        "[Retire](cluster.md#replacing-a-node-that-is-gone) a node that will not return.",
+    )
+    NODE_UNRESPONSIVE = (
+        "A member does not answer in time. It is paused or overloaded, or its machine or its "
+        "network is gone.",
+        "Look at its process, its machine and the way to it. It is safe to end the process and "
+        "start it again.",
+    )
+    NODE_CUT_OFF = (
+        "A node answers the operator, but it and the other nodes cannot reach each other.",
+        "Check firewalls, names and certificates between the nodes. The node continues by itself "
+        "when the network works; see [Broken links](operations.md#broken-links).",
+    )
+    NODE_STARTING = (
+        "A node is starting or stopping, or has just returned and gets no work yet.",
+        "This passes within seconds. If it does not, the log of the node says what it waits for.",
+    )
+    DISK_FULL = (
+        "A node takes no new work, because its disk is full.",
+        "Make space. The node continues by itself; see [A full disk](operations.md#a-full-disk).",
+    )
+    LOG_STORE_FAILED = (
+        "The disk of a log server has failed to write, or has not finished a write for seconds.",
+        "Check the disk. After a failed write, the log server takes records again only when its "
+        "node was restarted.",
+    )
+    RECORD_NOT_APPLIED = (
+        "A replica cannot apply a record of its log. This is a defect of the server.",
+        "Report it. Only [this partition](operations.md#a-stuck-partition) stops, and it continues "
+        "with a release that has the correction.",
+    )
+    REPLICAS_DIFFER = (
+        "Replicas that have applied the same records have different rows.",
+        "[Compare them](operations.md#comparing-replicas), and replace the wrong one.",
+    )
+    REPLICA_DAMAGED = (
+        "The store of a replica is damaged, or ahead of its log.",
+        "The node [builds it again](operations.md#a-damaged-partition-store) by itself if there is "
+        "a source. Check the disk.",
+    )
+    REPLICA_PARKED = (
+        "A replica cannot start. Mostly its log is trimmed, and neither a snapshot nor another "
+        "replica gives it a store.",
+        "Give it [a source](operations.md#where-a-replica-gets-its-store). It looks for one at "
+        "least once a minute.",
+    )
+    LOG_STORE_DAMAGED = (
+        "A log server has found records that it cannot read.",
+        "It [restores them](operations.md#a-damaged-log-store) from other log servers. Check the "
+        "disk.",
+    )
+    METADATA_STOPPED = (
+        "The metadata store has no leader, although all nodes answer.",
+        "An election takes about a second. If too few members vote, "
+        "[continue from one of them](operations.md#metadata-without-a-majority).",
+    )
+    MEMBER_DOES_NOT_VOTE = (
+        "A running metadata server should vote, but does not. Mostly it has lost its store.",
+        "Add it again. It then gets the metadata from the other members.",
+    )
+    LOG_STOPPED = (
+        "A log takes no records, although all nodes answer.",
+        "Look at the storage states of its nodeset. A log needs as many log servers in "
+        "`read-write` as its replication says.",
+    )
+    LINK_BROKEN = (
+        "Two living nodes cannot reach each other.",
+        "Their traffic takes [a detour](operations.md#broken-links) if a third node reaches both. "
+        "Check firewalls and routes between the two.",
+    )
+    NO_LEADER = (
+        "A partition has no leader, although all nodes answer.",
+        "After a start this passes within seconds. Otherwise look at the controller's reasons: it "
+        "needs an admin node, an active worker, and a policy that lets it choose.",
+    )
+    REPLICA_STALLED = (
+        "A replica is behind its log, and has applied nothing for several seconds.",
+        "The log of its node has the reason. Mostly it cannot read from the log servers.",
+    )
+    REPLICA_REBUILDING = (
+        "A replica receives its store from another one.",
+        "Wait. The transfer begins again if one of the two nodes stops.",
+    )
+    TOO_FEW_REPLICAS = (
+        "A partition has fewer replicas that are up to date than its replication says.",
+        "Wait while replicas catch up. If there are too few active workers, add one or lower the "
+        "partition replication.",
+    )
+    TOO_FEW_COPIES = (
+        "Records have fewer copies than the log replication says.",
+        "After the replication was raised, or a node has left, the leaders copy the records in "
+        "the background. That needs enough log servers, and release 0.3.0 on all nodes.",
+    )
+    ONE_MORE_FAILURE = (
+        "The loss of one node would stop a log, a partition or the metadata store. This is a note "
+        "if the configuration allows no better, and a warning while logs are about to use more "
+        "log servers.",
+        "To survive [the loss of any node](reliability.md#what-each-replication-survives), run "
+        "three nodes with all roles and a replication of 2.",
+    )
+    ON_HOLD = (
+        "No handler runs, because an operator has put the cluster on hold, or has restored it.",
+        "Look at what would run, kill or move what should not, and release the cluster.",
+    )
+    DEPLOYMENT_FAILS = (
+        "Requests do not reach the handlers of a deployment.",
+        "Start the service, or register its new address. The invocations continue at their next "
+        "attempt; [Errors](errors.md) explains the code.",
+    )
+    JOURNAL_MISMATCH = (
+        "The code of a handler no longer matches the journals of invocations that have begun.",
+        "Deploy the former code again, and make it deterministic. Or "
+        "[restart or kill](invocations.md) these invocations.",
+    )
+    HANDLER_FAILS = (
+        "Invocations have been retried without progress for ten seconds or more.",
+        "Mend the handler, or what it calls. The invocations continue at their next attempt.",
+    )
+    KEY_HELD = (
+        "Calls of an object wait for a key, because the invocation that holds it is paused, fails, "
+        "or has made no progress for a long time.",
+        "[Resume, cancel or kill](invocations.md) the holder. Objects that call each other can "
+        "wait for each other without end.",
+    )
+    INVOCATIONS_PAUSED = (
+        "Invocations are paused. This is a warning if their attempts have failed.",
+        "Mend the cause, and then [resume them](invocations.md).",
+    )
+    QUEUE_PAUSED = (
+        "Calls wait in a queue that an operator has paused.",
+        "[Resume the queue](flow-control.md#queues).",
+    )
+    OUTBOX_STUCK = (
+        "Calls and results from one partition do not reach another one.",
+        "The leader sends them again until the log of the other partition takes them. Its log "
+        "says why that fails.",
+    )
+    BACKLOG_GROWS = (
+        "Accepted calls wait for their turn, and their number has not fallen for a minute.",
+        "Give the service more capacity, or send less; see [Overload](operations.md#overload). "
+        "With `worker.disable-scheduler` no handler runs.",
+    )
+    SCHEDULE_MISSES_RUNS = (
+        "A schedule has missed two moments or more, or its leader has paused it.",
+        "Mostly an earlier run has not ended; see [Schedules](schedules.md).",
+    )
+    REPOSITORY_FAILS = (
+        "Workers cannot read or write the repository of snapshots.",
+        "Mend the object store, or the options of `[worker.snapshots]`. Until then the logs are "
+        "not trimmed.",
+    )
+    DISK_FILLING = (
+        "The free space of a disk shrinks steadily and will end within a day, or it is below both "
+        "a tenth of the disk and 10 GiB.",
+        "Enlarge the disk, or shorten the retention of invocations. Check that logs are "
+        "[trimmed](operations.md#trimming).",
+    )
+    LOGS_NOT_TRIMMED = (
+        "With this configuration the logs are never trimmed, so they fill the disks.",
+        "See [Trimming](operations.md#trimming) for what a cluster needs.",
+    )
+    CERTIFICATE_EXPIRES = (
+        "A certificate expires within 14 days. If the node has seen it renewed, it warns only in "
+        "the last quarter of its lifetime.",
+        "Replace the files. Nodes read them again without a restart; see [Security](security.md).",
+    )
+    CLOCK_WRONG = (
+        "The clock of a node differs from most others.",
+        "Synchronise it. The node needs no restart; see [Clocks](operations.md#clocks).",
+    )
+    OPTIONS_DIFFER = (
+        "An option that should be the same on all nodes is not. This is a warning if the option "
+        "decides where data is kept.",
+        "Set it alike on all nodes.",
+    )
+    MIXED_RELEASES = (
+        "The nodes run different releases.",
+        "Finish the [upgrade](upgrading.md). New features begin when all members have them.",
+    )
+    NODES_PORT_OPEN = (
+        "The admin port or the ingress requires tokens, but any client may use the port for nodes, "
+        "which can do everything.",
+        "Set a `cluster-secret`, or require client certificates; see [Security](security.md).",
+    )
+    PORTS_OPEN = (
+        "A node accepts any client that can reach its machine.",
+        "That is fine in a private network. Otherwise see [Security](security.md).",
+    )
+
+    def __init__(self, meaning: str, advice: str) -> None:
+        self.meaning = meaning
+        self.advice = advice
+        self.text = self.name.lower().replace("_", "-")
+
+    def finding(
+        self,
+        severity: Severity,
+        subjects: Iterable[str],
+        summary: str,
+        evidence: Iterable[str],
+        remedy: Remedy,
+    ) -> Finding:
+        """A finding of this kind."""
+        lines = list(dict.fromkeys(evidence))
+        if len(lines) > EVIDENCE_MAX:
+            lines[EVIDENCE_MAX - 1 :] = [f"and {len(lines) - EVIDENCE_MAX + 1} more"]
+        about = tuple(dict.fromkeys(subjects))
+        return Finding(self.text, severity, about, summary, tuple(lines), remedy)
+
+
+PASSING: Final = frozenset(
+    code.text
+    for code in (
+        Code.NOT_JOINED,
+        Code.NODE_STARTING,
+        Code.METADATA_STOPPED,
+        Code.NO_LEADER,
+        Code.TOO_FEW_REPLICAS,
+    )
+)
+"""A sound cluster has these for a moment, at its start or when a leader moves."""

@@ -1,0 +1,125 @@
+"""Builds, joins and cleans documents of facts."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from restate_node.types.diagnosis.facts import (
+    ClusterFacts,
+    Copies,
+    Layout,
+    NodeFacts,
+    Obstacle,
+    Progress,
+    ReplicaFacts,
+    VoteFacts,
+)
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.chains import Logs, ReplicatedSegment, SealMarker
+from restate_node.types.messages.metadata import MetadataServerPhase, MetadataServerStatus
+from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
+from restate_node.types.nodes import NodesConfiguration, Role
+from restate_node.types.partitions import PartitionTable
+
+_Segments: TypeAlias = dict[tuple[tuple[PlainNodeId, ...], str, PlainNodeId | None], set[int]]
+
+
+def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> Layout:
+    """The layout. A sealed log counts as open on all log servers: its next append chooses."""
+    wanted = str(logs.configuration.replication)
+    servers = tuple(node.id for node in nodes.log_servers() if node.storage_state.in_new_nodesets)
+    open_: _Segments = defaultdict(set)
+    ended: _Segments = defaultdict(set)
+    for log, chain in logs.chains.items():
+        for segment in chain.segments:
+            if isinstance(segment, SealMarker):
+                open_[servers, wanted, None].add(log)
+            elif isinstance(segment, ReplicatedSegment):
+                params, is_open = segment.params, segment is chain.tail
+                sequencer = params.sequencer.id if is_open else None
+                key = tuple(sorted(params.nodeset)), str(params.replication), sequencer
+                (open_ if is_open else ended)[key].add(log)
+    workers = len(nodes.with_role(Role.WORKER))
+    return Layout(
+        nodes.cluster_name,
+        (nodes.version, logs.version, table.version),
+        nodes.members(),
+        len(table.partitions),
+        workers if table.replication is None else table.replication.copies,
+        wanted,
+        _copies(open_),
+        _copies(ended),
+        nodes.held_since_ms,
+        str(nodes.cluster_fingerprint or ""),
+    )
+
+
+def _copies(segments: _Segments) -> tuple[Copies, ...]:
+    return tuple(
+        Copies(nodeset, replication, tuple(sorted(logs)), sequencer)
+        for (nodeset, replication, sequencer), logs in segments.items()
+    )
+
+
+def replica_of(status: ProcessorStatus) -> ReplicaFacts:
+    """The facts in a status, which nodes of all releases report."""
+    applied = status.applied_lsn or 0
+    return ReplicaFacts(
+        status.partition,
+        is_leader=status.effective_mode is RunMode.LEADER,
+        is_active=status.replay_status is ReplayStatus.ACTIVE,
+        progress=Progress(applied, max(applied, (status.target_tail_lsn or 1) - 1)),
+        problem=status.problem,
+        transfer=status.transfer,
+        differs_at_lsn=status.differs_at_lsn,
+    )
+
+
+def vote_of(node: PlainNodeId | None, status: MetadataServerStatus) -> VoteFacts:
+    """The facts in the status of that node's metadata server."""
+    votes = status.phase is MetadataServerPhase.MEMBER
+    members = tuple(sorted(status.members))
+    return VoteFacts(votes, votes and status.leader == node, members, status.members_version)
+
+
+def joined(documents: Sequence[ClusterFacts]) -> ClusterFacts:
+    """One document from those of several nodes, with the newest layout. For a node that is silent
+    in all, the first reason counts: that of its peers, who need not be where the operator is.
+    """
+    layouts = (document.layout for document in documents if document.layout is not None)
+    nodes = {node.name: node for document in documents for node in document.nodes}
+    silences = {one.name: one for document in reversed(documents) for one in document.silences}
+    return ClusterFacts(
+        documents[0].taken_at_ms,
+        max(layouts, key=lambda layout: sum(layout.versions), default=None),
+        tuple(nodes.values()),
+        tuple(silence for name, silence in sorted(silences.items()) if name not in nodes),
+    )
+
+
+def without_users_text(facts: ClusterFacts) -> ClusterFacts:
+    """The facts for a bundle: without keys, and without messages that may quote a payload."""
+    return replace(facts, nodes=tuple(map(_cleaned, facts.nodes)))
+
+
+def _cleaned(node: NodeFacts) -> NodeFacts:
+    work = replace(
+        node.work,
+        retried=tuple(replace(one, message="") for one in node.work.retried),
+        paused=tuple(replace(one, message="") for one in node.work.paused),
+        held_keys=tuple(replace(one, key=None) for one in node.work.held_keys),
+    )
+    return replace(node, work=work, replicas=tuple(_without_exceptions(node.replicas)))
+
+
+def _without_exceptions(replicas: Iterable[ReplicaFacts]) -> Iterable[ReplicaFacts]:
+    """The problem of a record ends with the text of an exception, in brackets."""
+    for replica in replicas:
+        if replica.obstacle is Obstacle.RECORD and replica.problem:
+            yield replace(replica, problem=replica.problem.partition(" (")[0])
+        else:
+            yield replica

@@ -1,0 +1,188 @@
+"""Rules about quorums: the metadata store, the logs, and the numbers of copies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.situation import NO_OUTAGE, Situation
+from restate_node.protocol.diagnosis.words import (
+    by_number,
+    counted,
+    node_ids,
+    nodes_listed,
+    numbered,
+    some,
+)
+from restate_node.types.diagnosis.facts import Copies, ReplicaFacts
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.nodes import MetadataServerState, Role, StorageState
+
+NODES_ADVISED: Final = 3
+_LEFT: Final = (StorageState.GONE, StorageState.DISABLED)
+
+
+def metadata_stopped(situation: Situation) -> Iterator[Finding]:
+    if situation.outage.metadata and not situation.absent:
+        yield Code.METADATA_STOPPED.finding(
+            Severity.ERROR,
+            node_ids(situation.voters),
+            f"The metadata store has no leader: {situation.effect}.",
+            situation.symptoms(),
+            Remedy("To see its members, run", "restatectl metadata-server list-servers"),
+        )
+
+
+def members_without_vote(situation: Situation) -> Iterator[Finding]:
+    """The repair of lost data also restores the vote."""
+    wanted = {
+        node
+        for node, member in situation.members.items()
+        if member.has_role(Role.METADATA_SERVER)
+        and member.metadata_server_state is not MetadataServerState.STANDBY
+    }
+    expected = wanted.union(situation.voters).intersection(situation.present)
+    voting = situation.voting.intersection(situation.voters)
+    if nodes := expected - voting - situation.lost:
+        yield Code.MEMBER_DOES_NOT_VOTE.finding(
+            Severity.ERROR if situation.outage.metadata else Severity.WARNING,
+            node_ids(nodes),
+            f"{situation.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
+            f"store: {situation.effect}.",
+            (f"{len(voting)} of {counted(len(expected), 'member')} vote", *situation.risks()),
+            Remedy("To add it again, run", f"restatectl metadata-server add-node N{min(nodes)}"),
+        )
+
+
+def replication_too_high(situation: Situation) -> Iterator[Finding]:
+    if not _lowering_helps(situation):
+        return
+    servers, wanted = _log_servers(situation), situation.layout.log_replication
+    missing = situation.members.keys() - situation.storing
+    action = f"Bring {nodes_listed(missing)} back" if missing else "Add a log server"
+    yield Code.REPLICATION_TOO_HIGH.finding(
+        Severity.ERROR,
+        (*node_ids(missing), *numbered("log", situation.outage.logs)),
+        f"The log replication is {wanted}, but only {counted(len(servers), 'log server')} can take "
+        f"records: {situation.effect}.",
+        (f"{nodes_listed(servers)} can take records", *situation.symptoms()),
+        Remedy(
+            f"{action}, or lower the replication with",
+            f"restatectl config set --log-replication {min(len(servers), _copies(wanted))}",
+            "New records get fewer copies, until you raise the replication again.",
+        ),
+    )
+
+
+def _lowering_helps(situation: Situation) -> bool:
+    servers, outage = _log_servers(situation), situation.outage
+    is_enough = situation.quorum(servers, situation.layout.log_replication).write_quorum(servers)
+    return bool(outage.logs and servers) and not outage.metadata and not is_enough
+
+
+def log_stopped(situation: Situation) -> Iterator[Finding]:
+    waiting = {one.partition for _, one in situation.all_replicas() if _waits_for_log(one)}
+    logs = waiting - situation.outage.logs
+    if not situation.has_impaired_nodes and not _lowering_helps(situation):
+        logs |= situation.outage.logs
+    if logs and not (situation.has_impaired_nodes and situation.outage):
+        stalls = [
+            f"the leader of partition {n} has had no record committed" for n in sorted(waiting)
+        ]
+        yield Code.LOG_STOPPED.finding(
+            Severity.ERROR,
+            numbered("log", logs),
+            f"{some('log', logs).capitalize()} {by_number(logs, 'takes', 'take')} no records: "
+            f"{situation.effect_of(logs)}.",
+            (*stalls, *situation.symptoms()),
+            Remedy("To see the log servers, run", f"restatectl logs describe {min(logs)}"),
+        )
+
+
+def _waits_for_log(replica: ReplicaFacts) -> bool:
+    return replica.progress.is_writing and replica.progress == replica.earlier
+
+
+def too_few_copies(situation: Situation) -> Iterator[Finding]:
+    layout = situation.layout
+    segments = [
+        segment
+        for segment in (*layout.open_segments, *layout.ended_segments)
+        if _lacks_copies(situation, segment)
+    ]
+    if segments and not _lowering_helps(situation):
+        logs = {log for segment in segments for log in segment.logs}
+        yield Code.TOO_FEW_COPIES.finding(
+            Severity.WARNING,
+            numbered("log", logs),
+            f"Records of {some('log', logs)} have fewer copies than the replication "
+            f"{layout.log_replication} says: calls continue, but a lost disk may lose them.",
+            (
+                f"a segment of {some('log', one.logs)} has {one.replication} on "
+                f"{nodes_listed(one.nodeset)}"
+                for one in segments
+            ),
+            Remedy("Leaders copy them, if there are enough log servers. To wait, run", WAIT),
+        )
+
+
+def _lacks_copies(situation: Situation, segment: Copies) -> bool:
+    wanted = ReplicationProperty.parse(situation.layout.log_replication)
+    members = [situation.members.get(node) for node in segment.nodeset]
+    has_left = any(member is None or member.storage_state in _LEFT for member in members)
+    return has_left or not ReplicationProperty.parse(segment.replication).survives_as_much_as(
+        wanted
+    )
+
+
+def one_more_failure(situation: Situation) -> Iterator[Finding]:
+    """A single node is a choice. Findings about impaired nodes state this risk themselves."""
+    if len(situation.members) == 1 or situation.has_impaired_nodes or situation.outage:
+        return
+    if not (weak := situation.weak_points()):
+        return
+    stopped = NO_OUTAGE
+    for outage in weak.values():
+        stopped |= outage
+    servers, copies = _log_servers(situation), _copies(situation.layout.log_replication)
+    will_widen = bool(stopped.logs) and len(servers) > copies > 1
+    remedy = Remedy("Logs take further log servers by themselves. To wait, run", WAIT)
+    yield Code.ONE_MORE_FAILURE.finding(
+        Severity.WARNING if will_widen else Severity.NOTE,
+        node_ids(weak),
+        f"Calls continue, but the loss of one node would stop {stopped}.",
+        situation.risks(),
+        remedy if will_widen else _more_redundancy(situation),
+    )
+
+
+def _more_redundancy(situation: Situation) -> Remedy:
+    layout = situation.layout
+    if min(layout.replicas, _copies(layout.log_replication)) > 1:
+        action = "Add a node with all roles, or restore a drained one. To see their states, run"
+        return Remedy(action, "restatectl nodes list --extra")
+    action = "Run" if len(situation.members) >= NODES_ADVISED else "Add a third node, and then run"
+    risk = "Records and partitions take twice the space."
+    return Remedy(action, "restatectl config set --replication 2", risk)
+
+
+def _log_servers(situation: Situation) -> set[PlainNodeId]:
+    """The log servers that a new segment could use."""
+    return {n for n in situation.storing if situation.members[n].storage_state.in_new_nodesets}
+
+
+def _copies(replication: str) -> int:
+    return ReplicationProperty.parse(replication).copies
+
+
+RULES: Final = (
+    metadata_stopped,
+    members_without_vote,
+    replication_too_high,
+    log_stopped,
+    too_few_copies,
+    one_more_failure,
+)

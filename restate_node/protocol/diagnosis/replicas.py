@@ -1,0 +1,187 @@
+"""Rules about the replicas and leaders of partitions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, TypeAlias
+
+from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.situation import Situation
+from restate_node.protocol.diagnosis.words import (
+    by_number,
+    counted,
+    node_ids,
+    nodes_listed,
+    numbered,
+    size,
+    some,
+)
+from restate_node.types.diagnosis.facts import Obstacle, ReplicaFacts
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.nodes import Role, WorkerState
+
+Replicas: TypeAlias = Sequence[tuple[PlainNodeId, ReplicaFacts]]
+
+_STATES: Final = {
+    Obstacle.RECORD: (Code.RECORD_NOT_APPLIED, "cannot apply a record"),
+    Obstacle.DAMAGE: (Code.REPLICA_DAMAGED, "cannot use a damaged store"),
+    Obstacle.TRIM_GAP: (Code.REPLICA_PARKED, "cannot start behind a trim gap without a snapshot"),
+    Obstacle.OTHER: (Code.REPLICA_PARKED, "cannot start"),
+}
+
+
+def obstacles(situation: Situation) -> Iterator[Finding]:
+    for obstacle, (code, state) in _STATES.items():
+        stuck = [
+            (node, replica)
+            for node, replica in situation.all_replicas()
+            if replica.obstacle is obstacle and replica.transfer is None
+        ]
+        if stuck:
+            problems = (f"{_name(node, replica)}: {replica.problem}" for node, replica in stuck)
+            remedy = _way_out(situation, obstacle, stuck[0][1].partition)
+            yield _finding(code, situation, stuck, state, list(problems), remedy)
+
+
+def _way_out(situation: Situation, obstacle: Obstacle, partition: int) -> Remedy:
+    look = "restatectl partitions list"
+    if obstacle is Obstacle.RECORD:
+        return Remedy("Report this defect, with the file from", "restatectl doctor --bundle b.json")
+    if obstacle is Obstacle.OTHER:
+        return Remedy("Mend what the evidence names. To see the replicas, run", look)
+    if not situation.active(partition):
+        return Remedy("Start a node with another replica, or restore a backup. Then run", WAIT)
+    if obstacle is Obstacle.DAMAGE:
+        return Remedy("Check the disk. To wait for the new store, run", WAIT)
+    if any(a.options.get("worker.snapshots.destination") for a in situation.present.values()):
+        return Remedy("To give it a source, run", "restatectl snapshots create-snapshot")
+    action = "Set worker.snapshots.from-peers = true on all workers, and restart them. Then run"
+    return Remedy(action, WAIT)
+
+
+def stalled(situation: Situation) -> Iterator[Finding]:
+    behind = [(node, one) for node, one in situation.all_replicas() if _is_stalled(situation, one)]
+    if behind and not (situation.has_impaired_nodes and situation.outage):
+        positions = [
+            f"{_name(n, one)} stays at LSN {one.progress.applied_lsn}" for n, one in behind
+        ]
+        action = "Read the log of the node, and restart it if needed. To see the replicas, run"
+        remedy = Remedy(action, "restatectl partitions list")
+        yield _finding(Code.REPLICA_STALLED, situation, behind, "cannot advance", positions, remedy)
+
+
+def _is_stalled(situation: Situation, replica: ReplicaFacts) -> bool:
+    """It has applied nothing since a time at which the log already had more."""
+    applied = replica.progress.applied_lsn
+    if replica.obstacle or replica.transfer or replica.earlier is None:
+        return False
+    siblings = situation.replicas[replica.partition].values()
+    last_lsn = max(sibling.earlier.last_lsn for sibling in siblings if sibling.earlier)
+    return replica.earlier.applied_lsn == applied < last_lsn
+
+
+def transfers(situation: Situation) -> Iterator[Finding]:
+    moving = [(node, one) for node, one in situation.all_replicas() if one.transfer]
+    progress = [
+        f"{_name(node, one)} has {size(transfer.received_bytes)} of {size(transfer.size_bytes)} "
+        f"from N{transfer.source}"
+        for node, one in moving
+        if (transfer := one.transfer)
+    ]
+    if moving:
+        state = f"{by_number(moving, 'is', 'are')} being rebuilt"
+        remedy = Remedy("To wait for the transfer, run", "restatectl doctor --wait 30m")
+        yield _finding(Code.REPLICA_REBUILDING, situation, moving, state, progress, remedy)
+
+
+def _finding(
+    code: Code,
+    situation: Situation,
+    replicas: Replicas,
+    state: str,
+    evidence: Sequence[str],
+    remedy: Remedy,
+) -> Finding:
+    """A finding about replicas that do not work. Its severity depends on the other replicas."""
+    nodes, partitions = {node for node, _ in replicas}, {one.partition for _, one in replicas}
+    stopped = partitions & situation.outage.partitions
+    stopped |= {replica.partition for _, replica in replicas if replica.is_leader}
+    severity, effect = Severity.WARNING, "calls continue on other replicas"
+    if stopped:
+        severity, effect = Severity.ERROR, situation.effect_of(stopped)
+    elif code is Code.REPLICA_REBUILDING and not partitions & _short_of_replicas(situation):
+        severity = Severity.NOTE
+    which = f"The {by_number(replicas, 'replica', 'replicas')} of {some('partition', partitions)}"
+    summary = f"{which} on {nodes_listed(nodes)} {state}: {effect}."
+    subjects = (*node_ids(nodes), *numbered("partition", partitions))
+    return code.finding(severity, subjects, summary, evidence, remedy)
+
+
+def _name(node: PlainNodeId, replica: ReplicaFacts) -> str:
+    return f"partition {replica.partition} on N{node}"
+
+
+def differing(situation: Situation) -> Iterator[Finding]:
+    lsns = {r.partition: r.differs_at_lsn for _, r in situation.all_replicas() if r.differs_at_lsn}
+    if lsns:
+        yield Code.REPLICAS_DIFFER.finding(
+            Severity.ERROR,
+            numbered("partition", lsns),
+            f"The replicas of {some('partition', lsns)} differ: calls continue, but may see wrong "
+            "state.",
+            (f"those of partition {number} differed at LSN {lsn}" for number, lsn in lsns.items()),
+            Remedy("To see the keys that differ, run", f"restatectl partitions verify {min(lsns)}"),
+        )
+
+
+def no_leader(situation: Situation) -> Iterator[Finding]:
+    outage = situation.outage
+    partitions = {n for n in outage.partitions - outage.logs if not situation.is_blocked(n)}
+    if partitions and not situation.has_impaired_nodes and not outage.metadata:
+        yield Code.NO_LEADER.finding(
+            Severity.ERROR,
+            numbered("partition", partitions),
+            f"{some('partition', partitions).capitalize()} {by_number(partitions, 'has', 'have')} "
+            f"no leader: {situation.effect_of(partitions)}.",
+            (_replicas_text(situation, number) for number in sorted(partitions)),
+            Remedy("If this lasts, run", f"restatectl why partition {min(partitions)}"),
+        )
+
+
+def too_few_replicas(situation: Situation) -> Iterator[Finding]:
+    hindered = {
+        one.partition for _, one in situation.all_replicas() if one.obstacle or one.transfer
+    }
+    partitions = _short_of_replicas(situation) - hindered - situation.outage.partitions
+    if not partitions or situation.has_impaired_nodes:
+        return
+    wanted, members = situation.layout.replicas, situation.members.values()
+    workers = sum(m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE for m in members)
+    remedy = Remedy("To wait until they have caught up, run", WAIT)
+    if 0 < workers < wanted:
+        command = f"restatectl config set --partition-replication {workers}"
+        remedy = Remedy("Add a worker, or accept fewer replicas with", command)
+    yield Code.TOO_FEW_REPLICAS.finding(
+        Severity.WARNING,
+        numbered("partition", partitions),
+        f"{some('partition', partitions).capitalize()} {by_number(partitions, 'has', 'have')} "
+        f"fewer than {wanted} working replicas: calls continue, but a failover takes longer.",
+        (_replicas_text(situation, number) for number in sorted(partitions)),
+        remedy,
+    )
+
+
+def _short_of_replicas(situation: Situation) -> set[int]:
+    layout = situation.layout
+    return {n for n in range(layout.partitions) if len(situation.active(n)) < layout.replicas}
+
+
+def _replicas_text(situation: Situation, partition: int) -> str:
+    replicas, active = situation.replicas[partition], situation.active(partition)
+    return (
+        f"partition {partition} has {counted(len(replicas), 'replica')}, {len(active)} up to date"
+    )
+
+
+RULES: Final = (obstacles, stalled, transfers, differing, no_leader, too_few_replicas)

@@ -1,0 +1,45 @@
+"""The options that should be the same on all nodes that read them."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from restate_node.types.nodes import Role
+
+
+class SharedOption(NamedTuple):
+    """The options whose keys begin with `prefix`."""
+
+    prefix: str
+    role: Role | None = None
+    """Only nodes with this role read them."""
+    concerns_data: bool = False
+
+
+SHARED_OPTIONS: Final = (
+    SharedOption("worker.snapshots.destination", Role.WORKER, concerns_data=True),
+    SharedOption("worker.snapshots.from-peers", Role.WORKER, concerns_data=True),
+    SharedOption("worker.durability-mode", Role.WORKER, concerns_data=True),
+    SharedOption("worker.snapshots.snapshot-interval", Role.WORKER),
+    SharedOption("worker.snapshots.num-retained", Role.WORKER),
+    SharedOption("worker.trim-delay-interval", Role.WORKER),
+    SharedOption("worker.disable-scheduler", Role.WORKER),
+    SharedOption("worker.invoker.inactivity-timeout", Role.WORKER),
+    SharedOption("worker.invoker.abort-timeout", Role.WORKER),
+    SharedOption("worker.invoker.message-size-limit", Role.WORKER),
+    SharedOption("default-retry-policy.", Role.WORKER),
+    SharedOption("ingress.request-size-limit", Role.HTTP_INGRESS),
+    SharedOption("metadata-server.raft-", Role.METADATA_SERVER),
+    SharedOption("default-journal-retention"),
+    SharedOption("default-idempotency-retention"),
+    SharedOption("default-workflow-completion-retention"),
+    SharedOption("bifrost.record-size-limit"),
+    SharedOption("networking.message-size-limit"),
+    SharedOption("gossip-"),
+    SharedOption("tls.mode"),
+)
+
+
+def shared_option(key: str) -> SharedOption | None:
+    """The row for an option, if it has one."""
+    return next((option for option in SHARED_OPTIONS if key.startswith(option.prefix)), None)

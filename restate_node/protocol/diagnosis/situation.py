@@ -1,0 +1,236 @@
+"""What follows from the facts, for all rules: which nodes take part, and what has stopped.
+
+    members ─┬─ silent
+             └─ answer ─┬─ starting or stopping
+                        └─ ready ─┬─ cut off
+                                  └─ present: only their votes, copies and leaders count
+
+The logs are judged by the quorums of the log layer itself, so an idle cluster gets the same verdict
+as a busy one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from restate_node.protocol.diagnosis.words import by_number, counted, listed, nodes_listed, some
+from restate_node.protocol.log.quorum import NodesetChecker
+from restate_node.types.diagnosis.facts import (
+    ClusterFacts,
+    Copies,
+    Layout,
+    NodeFacts,
+    ReplicaFacts,
+    Silence,
+    VoteFacts,
+)
+from restate_node.types.diagnosis.findings import Severity
+from restate_node.types.ids import PlainNodeId, Version
+from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.nodes import TOMBSTONE, NodesConfiguration, StorageState
+
+SYNC_MS_MAX: Final = 3_000
+"""A disk that needs longer for one fsync counts as failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """What does not work. The number of a log is that of its partition."""
+
+    metadata: bool
+    logs: frozenset[int]
+    partitions: frozenset[int]
+
+    def __bool__(self) -> bool:
+        return self.metadata or bool(self.logs or self.partitions)
+
+    def __or__(self, other: Outage) -> Outage:
+        logs, partitions = self.logs | other.logs, self.partitions | other.partitions
+        return Outage(self.metadata or other.metadata, logs, partitions)
+
+    def __str__(self) -> str:
+        kinds = (("log", self.logs), ("partition", self.partitions))
+        parts = [counted(len(numbers), noun) for noun, numbers in kinds if numbers]
+        return listed(parts + ["the metadata store"] * self.metadata)
+
+
+NO_OUTAGE: Final = Outage(False, frozenset(), frozenset())
+
+
+class Situation:
+    """The facts of a cluster that has a layout."""
+
+    def __init__(self, facts: ClusterFacts, layout: Layout) -> None:
+        self.layout = layout
+        self.now_ms = facts.taken_at_ms
+        self.members = {member.id: member for member in layout.members}
+        ids = {member.name: member.id for member in layout.members}
+        self.answers = {ids[node.name]: node for node in facts.nodes if node.name in ids}
+        silences = {silence.name: silence for silence in facts.silences}
+        self.silent = {
+            member.id: silences.get(member.name, Silence(member.name, "it was not asked"))
+            for member in layout.members
+            if member.id not in self.answers
+        }
+        ready = {n: a for n, a in sorted(self.answers.items()) if a.is_ready and not a.is_stopping}
+        self.present = _largest_side(ready)
+        self.cut_off = frozenset(ready.keys() - self.present.keys())
+        self.absent = frozenset(self.members.keys() - self.present.keys())
+        self.lost = frozenset(
+            member.id for member in layout.members if member.storage_state is StorageState.DATA_LOSS
+        )
+        self.full = frozenset(node for node, answer in self.present.items() if answer.disk.is_full)
+        self.failed = frozenset(n for n, answer in self.present.items() if _has_failed(answer))
+        self.storing = frozenset(self.present.keys() - self.lost - self.full - self.failed)
+        self.replicas = defaultdict[int, dict[PlainNodeId, ReplicaFacts]](dict)
+        for node, replica in self.all_replicas():
+            self.replicas[replica.partition][node] = replica
+        votes = (answer.vote for answer in self.answers.values() if answer.vote is not None)
+        self.voters = max(votes, key=lambda vote: vote.members_version, default=VoteFacts()).members
+        self.voting = frozenset(n for n, a in self.present.items() if a.vote and a.vote.votes)
+        self.outage = Outage(
+            not any(answer.vote and answer.vote.leads for answer in self.present.values())
+            or self._lacks_majority(),
+            self._logs_without(),
+            frozenset(number for number in range(layout.partitions) if not self._is_led(number)),
+        )
+
+    @property
+    def has_impaired_nodes(self) -> bool:
+        """Whether a finding about nodes explains what has stopped."""
+        return self.storing != self.members.keys()
+
+    def all_replicas(self) -> Iterator[tuple[PlainNodeId, ReplicaFacts]]:
+        """The replicas on present nodes."""
+        return ((node, one) for node, answer in self.present.items() for one in answer.replicas)
+
+    def active(self, partition: int) -> set[PlainNodeId]:
+        """The present nodes whose replica is up to date."""
+        return {node for node, replica in self.replicas[partition].items() if replica.is_active}
+
+    def is_blocked(self, partition: int) -> bool:
+        """Whether the partition's own replicas explain why it has no leader."""
+        replicas = self.replicas[partition].values()
+        return not self.active(partition) and any(replica.obstacle for replica in replicas)
+
+    def quorum(self, nodeset: Collection[PlainNodeId], replication: str) -> NodesetChecker:
+        """The quorums of a nodeset. Those of its nodes that are no members have been removed."""
+        nodes = {node: self.members.get(node, TOMBSTONE) for node in nodeset}
+        configuration = NodesConfiguration(Version(1), self.layout.cluster_name, nodes)
+        return NodesetChecker(nodeset, configuration, ReplicationProperty.parse(replication))
+
+    # ------------------------------------------------------------ one more failure
+
+    def outage_without(self, node: PlainNodeId) -> Outage:
+        """What would stay stopped if this node failed, too."""
+        alone = (
+            number for number in range(self.layout.partitions) if self.active(number) == {node}
+        )
+        return Outage(self._lacks_majority(node), self._logs_without(node), frozenset(alone))
+
+    def weak_points(self) -> dict[PlainNodeId, Outage]:
+        """The nodes that the cluster cannot do without."""
+        return {node: outage for node in self.present if (outage := self.outage_without(node))}
+
+    # ------------------------------------------------------------ the effect of impaired nodes
+
+    @property
+    def severity(self) -> Severity:
+        """The severity of a finding about impaired nodes."""
+        return Severity.ERROR if self.outage.metadata or self._waiting() else Severity.WARNING
+
+    @property
+    def effect(self) -> str:
+        """What impaired nodes mean for callers."""
+        if waiting := self._waiting():
+            return self.effect_of(waiting)
+        if self.outage.metadata:
+            return "calls continue, but leaders cannot change and registrations fail"
+        stopped = NO_OUTAGE
+        for outage in self.weak_points().values():
+            stopped |= outage
+        return "calls continue" + (
+            f", but one more failure would stop {stopped}" if stopped else ""
+        )
+
+    def effect_of(self, partitions: Collection[int]) -> str:
+        """What it means for callers that these partitions have stopped."""
+        if len(partitions) >= self.layout.partitions:
+            return "no call succeeds"
+        return f"the calls of {some('partition', partitions)} of {self.layout.partitions} wait"
+
+    def symptoms(self) -> Iterator[str]:
+        """What has stopped, as evidence."""
+        if self.outage.metadata:
+            voting = self.voting.intersection(self.voters)
+            count = f"{len(voting)} of {len(self.voters)}" if self.voters else "none"
+            yield f"the metadata store has no leader or no majority: {count} of its members vote"
+        if logs := self.outage.logs:
+            yield f"{some('log', logs)} {by_number(logs, 'has', 'have')} too few log servers"
+        if partitions := self.outage.partitions:
+            yield f"no working node leads {some('partition', partitions)}"
+        if not self.outage:
+            yield from self.risks()
+
+    def risks(self) -> Iterator[str]:
+        """What one more failure would stop, as evidence."""
+        alike = defaultdict[str, list[PlainNodeId]](list)
+        for node, outage in self.weak_points().items():
+            alike[str(outage)].append(node)
+        for outage, nodes in alike.items():
+            which = by_number(nodes, "", "one of ") + nodes_listed(nodes)
+            yield f"without {which}, {outage} would stop"
+
+    def named(self, nodes: Collection[PlainNodeId]) -> str:
+        """`N3 (node-3)`, or only the ids of many nodes."""
+        if len(nodes) > 2:
+            return f"{counted(len(nodes), 'node')} ({nodes_listed(nodes)})"
+        return listed(f"N{node} ({self.members[node].name})" for node in sorted(nodes))
+
+    # ------------------------------------------------------------ inside
+
+    def _waiting(self) -> set[int]:
+        """The partitions that have stopped for another reason than their own replicas."""
+        return {n for n in self.outage.logs | self.outage.partitions if not self.is_blocked(n)}
+
+    def _is_led(self, partition: int) -> bool:
+        replicas = self.replicas[partition].items()
+        return any(replica.is_leader and node not in self.full for node, replica in replicas)
+
+    def _lacks_majority(self, without: PlainNodeId | None = None) -> bool:
+        return 2 * len(self.voting.intersection(self.voters) - {without}) <= len(self.voters)
+
+    def _logs_without(self, node: PlainNodeId | None = None) -> frozenset[int]:
+        segments = (one for one in self.layout.open_segments if not self._takes_records(one, node))
+        return frozenset(log for segment in segments for log in segment.logs)
+
+    def _takes_records(self, segment: Copies, without: PlainNodeId | None) -> bool:
+        """Without its sequencer, a segment must also be sealed before the log can continue."""
+        quorum, others = self.quorum(segment.nodeset, segment.replication), self.storing - {without}
+        has_sequencer = segment.sequencer in self.present and segment.sequencer != without
+        can_go_on = has_sequencer or quorum.f_majority(others).passed
+        return can_go_on and quorum.write_quorum(others & quorum.writable)
+
+
+def _largest_side(ready: dict[PlainNodeId, NodeFacts]) -> dict[PlainNodeId, NodeFacts]:
+    """The most nodes that one of them reaches in both directions."""
+
+    def side(node: PlainNodeId) -> dict[PlainNodeId, NodeFacts]:
+        missing = ready[node].peers.out_of_reach
+        return {
+            other: answer
+            for other, answer in ready.items()
+            if other not in missing and node not in answer.peers.out_of_reach
+        }
+
+    return max(map(side, ready), key=len, default=ready)
+
+
+def _has_failed(answer: NodeFacts) -> bool:
+    store = answer.log_store
+    return store is not None and (
+        store.has_failed or store.is_paused or store.syncing_ms > SYNC_MS_MAX
+    )

@@ -1,0 +1,148 @@
+"""Rules about disks and log stores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.situation import Situation
+from restate_node.protocol.diagnosis.words import node_ids, numbered, size, some, span
+from restate_node.types.diagnosis.facts import DiskFacts, LogStoreFacts
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.replication import ReplicationProperty
+
+LOW_SHARE: Final = 0.1
+LOW_BYTES: Final = 10 * 1024**3
+"""A tenth of a large disk is much."""
+
+
+def data_lost(situation: Situation) -> Iterator[Finding]:
+    if not (nodes := situation.lost):
+        return
+    named, states = situation.named(nodes), [f"N{n} has the storage state data-loss" for n in nodes]
+    if logs := _logs_at_risk(situation):
+        yield Code.RECORDS_LOST.finding(
+            Severity.ERROR,
+            (*node_ids(nodes), *numbered("log", logs)),
+            f"{named} lost their data, and may have had the only copies of records of "
+            f"{some('log', logs)}: {situation.effect}.",
+            (*states, *situation.symptoms()),
+            _repair(situation, min(nodes), " --dry-run"),
+        )
+        return
+    yield Code.LOG_DATA_LOST.finding(
+        situation.severity,
+        node_ids(nodes),
+        f"The log server of {named} has lost its data: {situation.effect}.",
+        (*states, *situation.symptoms()),
+        _repair(situation, min(nodes)),
+    )
+
+
+def _logs_at_risk(situation: Situation) -> set[int]:
+    layout = situation.layout
+    return {
+        log
+        for segment in (*layout.open_segments, *layout.ended_segments)
+        if len(situation.lost.intersection(segment.nodeset))
+        >= ReplicationProperty.parse(segment.replication).copies
+        for log in segment.logs
+    }
+
+
+def _repair(situation: Situation, node: PlainNodeId, flags: str = "") -> Remedy:
+    action = "To copy its records from the other log servers, run"
+    if node not in situation.present:
+        action = f"Start N{node} with RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS=true, and then run"
+    command = f"restatectl replicated-loglet repair --node N{node}{flags}"
+    return Remedy(action, command, "None: a repair overwrites no record.")
+
+
+def disk_full(situation: Situation) -> Iterator[Finding]:
+    if nodes := situation.full:
+        effect = situation.effect
+        if situation.severity is not Severity.ERROR:
+            effect = "new calls fail there, and continue through other nodes"
+        yield Code.DISK_FULL.finding(
+            Severity.ERROR,
+            node_ids(nodes),
+            f"The disk of {situation.named(nodes)} is full: {effect}.",
+            (_space(node, situation.present[node].disk) for node in sorted(nodes)),
+            Remedy(
+                "Enlarge the disk, or delete other files on it. Then run",
+                WAIT,
+                "Never delete files in the data directory.",
+            ),
+        )
+
+
+def disk_filling(situation: Situation) -> Iterator[Finding]:
+    disks = {node: answer.disk for node, answer in situation.present.items()}
+    disks = {node: disk for node, disk in disks.items() if _is_filling(disk)}
+    if not disks:
+        return
+    soonest_ms = min((d.full_in_ms for d in disks.values() if d.full_in_ms is not None), default=0)
+    state = f"will be full in about {span(soonest_ms)}" if soonest_ms else "is nearly full"
+    yield Code.DISK_FILLING.finding(
+        Severity.WARNING,
+        node_ids(disks),
+        f"The disk of {situation.named(disks)} {state}: on a full disk, a node refuses new calls.",
+        (_space(node, disk) for node, disk in disks.items()),
+        Remedy("Enlarge the disk, or delete other files on it. Then run", WAIT),
+    )
+
+
+def _is_filling(disk: DiskFacts) -> bool:
+    is_low = disk.free_bytes < min(LOW_BYTES, LOW_SHARE * disk.size_bytes)
+    return not disk.is_full and (is_low or disk.full_in_ms is not None)
+
+
+def _space(node: PlainNodeId, disk: DiskFacts) -> str:
+    if not disk.size_bytes:
+        return f"N{node} reports a full disk"
+    used = f"{1 - disk.free_bytes / disk.size_bytes:.0%}".replace("%", " %")
+    return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
+
+
+def log_store_failed(situation: Situation) -> Iterator[Finding]:
+    """A full disk and damage also pause a store, and have findings of their own."""
+    stores = {
+        node: store
+        for node in sorted(situation.failed - situation.full)
+        if (store := situation.present[node].log_store) and not (store.is_paused and store.damage)
+    }
+    if stores:
+        yield Code.LOG_STORE_FAILED.finding(
+            situation.severity,
+            node_ids(stores),
+            f"The disk of {situation.named(stores)} does not write: {situation.effect}.",
+            (*(_failure(node, store) for node, store in stores.items()), *situation.symptoms()),
+            Remedy("Check the disk and its quota, and restart the node. Then run", WAIT),
+        )
+
+
+def _failure(node: PlainNodeId, store: LogStoreFacts) -> str:
+    if store.has_failed:
+        return f"a write has failed on N{node}"
+    if store.is_paused:
+        return f"the writes of N{node} are refused for lack of space"
+    return f"N{node} has waited for an fsync for {span(store.syncing_ms)}"
+
+
+def log_store_damaged(situation: Situation) -> Iterator[Finding]:
+    for node, answer in situation.present.items():
+        if answer.log_store is not None and answer.log_store.damage is not None:
+            has_copies = ReplicationProperty.parse(situation.layout.log_replication).copies > 1
+            effect = "some records lack a copy" if has_copies else "some records have no other copy"
+            yield Code.LOG_STORE_DAMAGED.finding(
+                Severity.WARNING if has_copies else Severity.ERROR,
+                node_ids([node]),
+                f"The log store of {situation.named([node])} is damaged: {effect}.",
+                [answer.log_store.damage],
+                Remedy("Check the disk. To wait for the node's own repair, run", WAIT),
+            )
+
+
+RULES: Final = (data_lost, disk_full, disk_filling, log_store_failed, log_store_damaged)

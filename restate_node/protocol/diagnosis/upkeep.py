@@ -1,0 +1,184 @@
+"""Rules about what fails later if left alone: trimming, certificates, clocks, configuration."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.shared_options import shared_option
+from restate_node.protocol.diagnosis.situation import Situation
+from restate_node.protocol.diagnosis.words import listed, node_ids, nodes_listed, numbered, span
+from restate_node.types.diagnosis.facts import CertificateFacts
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.replication import ReplicationProperty
+
+
+def _by_value(values: Iterable[tuple[PlainNodeId, str]]) -> dict[str, list[PlainNodeId]]:
+    nodes = defaultdict[str, list[PlainNodeId]](list)
+    for node, value in values:
+        nodes[value].append(node)
+    return nodes
+
+
+def repository(situation: Situation) -> Iterator[Finding]:
+    replicas = situation.all_replicas()
+    failures = {node: one.repository_failure for node, one in replicas if one.repository_failure}
+    if failures:
+        yield Code.REPOSITORY_FAILS.finding(
+            Severity.WARNING,
+            node_ids(failures),
+            f"The snapshot repository fails for {nodes_listed(failures)} "
+            f"({failures[min(failures)]}): calls continue, but the logs are not trimmed.",
+            (f"N{node}: {failure}" for node, failure in failures.items()),
+            Remedy(
+                "Mend the object store, or the options of [worker.snapshots]. To try it, run",
+                "restatectl snapshots create-snapshot",
+            ),
+        )
+
+
+def untrimmed(situation: Situation) -> Iterator[Finding]:
+    reasons = {one.partition: one.untrimmed for _, one in situation.all_replicas() if one.untrimmed}
+    remedy = Remedy("Change that setting on all workers, and then run", WAIT)
+    copies = ReplicationProperty.parse(situation.layout.log_replication).copies
+    if situation.layout.replicas < copies:
+        command = f"restatectl config set --partition-replication {copies}"
+        remedy = Remedy("Configure snapshots, or run", command, "More replicas take more space.")
+    if reasons:
+        yield Code.LOGS_NOT_TRIMMED.finding(
+            Severity.WARNING,
+            numbered("log", reasons),
+            f"The logs are never trimmed ({reasons[min(reasons)]}): calls continue until the disks "
+            "are full.",
+            reasons.values(),
+            remedy,
+        )
+
+
+def certificates(situation: Situation) -> Iterator[Finding]:
+    expiring = [
+        (node, certificate)
+        for node, answer in sorted(situation.answers.items())
+        for certificate in answer.security.certificates
+        if certificate.needs_renewal
+    ]
+    if not expiring:
+        return
+    node, first = min(expiring, key=lambda found: found[1].left_ms)
+    is_valid = first.left_ms > 0
+    effect = "then new connections fail" if is_valid else "new connections fail"
+    yield (Code.CERTIFICATE_EXPIRES if is_valid else Code.CERTIFICATE_EXPIRED).finding(
+        Severity.WARNING if is_valid else Severity.ERROR,
+        node_ids(node for node, _ in expiring),
+        f"The certificate {first.file} of {situation.named([node])} {_expiry(first)}: {effect}.",
+        (f"{one.file} of N{node} {_expiry(one)}" for node, one in expiring),
+        Remedy("Replace the file. The node reads it without a restart. Then run", WAIT),
+    )
+
+
+def _expiry(certificate: CertificateFacts) -> str:
+    left_ms = certificate.left_ms
+    return f"expires in {span(left_ms)}" if left_ms > 0 else f"expired {span(-left_ms)} ago"
+
+
+def clocks(situation: Situation) -> Iterator[Finding]:
+    ahead_ms = {
+        node: by_ms
+        for answer in situation.present.values()
+        for node, by_ms in sorted(answer.peers.clocks_ahead_ms.items())
+        if node in situation.present
+    }
+    if ahead_ms:
+        worst_ms = max(map(abs, ahead_ms.values()))
+        yield Code.CLOCK_WRONG.finding(
+            Severity.WARNING,
+            node_ids(ahead_ms),
+            f"The clock of {situation.named(ahead_ms)} is off by {span(worst_ms)}: calls continue, "
+            "but TLS and signed requests may fail.",
+            (
+                f"N{node} is {abs(ms) / 1000:.1f} s {'ahead of' if ms > 0 else 'behind'} the others"
+                for node, ms in ahead_ms.items()
+            ),
+            Remedy("Synchronise the clock of its machine, and then run", WAIT),
+        )
+
+
+def options(situation: Situation) -> Iterator[Finding]:
+    answers = sorted(situation.answers.items())
+    values = {
+        key: _by_value((node, a.options[key]) for node, a in answers if key in a.options)
+        for key in sorted({key for _, answer in answers for key in answer.options})
+    }
+    if differing := {key: nodes for key, nodes in values.items() if len(nodes) > 1}:
+        concerns_data = any(one and one.concerns_data for one in map(shared_option, differing))
+        effect = "data may be kept where others do not look for it" if concerns_data else None
+        yield Code.OPTIONS_DIFFER.finding(
+            Severity.WARNING if concerns_data else Severity.NOTE,
+            differing,
+            f"The nodes differ in {listed(differing)}: "
+            f"{effect or 'the behaviour of a call depends on its node'}.",
+            (
+                f"{key} is {value or 'unset'} on {nodes_listed(nodes)}"
+                for key, by_value in differing.items()
+                for value, nodes in by_value.items()
+            ),
+            Remedy("Set these options alike on all nodes, and then run", WAIT),
+        )
+
+
+def releases(situation: Situation) -> Iterator[Finding]:
+    """A note, so that `doctor --wait` can pace a rolling upgrade."""
+    members = situation.members.items()
+    by_release = _by_value((n, (m.binary_version or "0.1.0").partition("+")[0]) for n, m in members)
+    if len(by_release) > 1:
+        yield Code.MIXED_RELEASES.finding(
+            Severity.NOTE,
+            node_ids(situation.members),
+            f"The nodes run the releases {listed(sorted(by_release))}: calls continue, and new "
+            "features wait for the last upgrade.",
+            (
+                f"{release} on {nodes_listed(nodes)}"
+                for release, nodes in sorted(by_release.items())
+            ),
+            Remedy("Upgrade one node after the other. After each, run", WAIT),
+        )
+
+
+def side_doors(situation: Situation) -> Iterator[Finding]:
+    if nodes := [n for n, answer in situation.answers.items() if answer.security.has_side_door]:
+        yield Code.NODES_PORT_OPEN.finding(
+            Severity.WARNING,
+            node_ids(nodes),
+            f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
+            "can do everything without a token.",
+            (f"N{node} is at {situation.members[node].address}" for node in sorted(nodes)),
+            Remedy("Set cluster-secret on all nodes, and then run", WAIT),
+        )
+
+
+def open_ports(situation: Situation) -> Iterator[Finding]:
+    ports = {node: answer.security.open_ports for node, answer in sorted(situation.answers.items())}
+    if nodes := [node for node in ports if ports[node]]:
+        yield Code.PORTS_OPEN.finding(
+            Severity.NOTE,
+            node_ids(nodes),
+            f"Ports of {nodes_listed(nodes)} are open to all: any client in the network can use "
+            "them.",
+            (f"N{node} listens on {', '.join(ports[node])}" for node in nodes),
+            Remedy("Set bind-ip, or protect the ports as docs/security.md says. Then run", WAIT),
+        )
+
+
+RULES: Final = (
+    repository,
+    untrimmed,
+    certificates,
+    clocks,
+    options,
+    releases,
+    side_doors,
+    open_ports,
+)

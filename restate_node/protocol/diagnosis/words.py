@@ -1,0 +1,66 @@
+"""The parts of the sentences in findings."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from restate_node.types.ids import PlainNodeId, plain_text
+
+NAMED_MAX: Final = 4
+_TIME_UNITS: Final = ((86_400_000, "days"), (3_600_000, "h"), (60_000, "min"))
+_SIZE_UNITS: Final = ((1024**4, "TiB"), (1024**3, "GiB"), (1024**2, "MiB"))
+
+
+def listed(names: Iterable[object]) -> str:
+    """`a`, `a and b`, `a, b and c`; of many, the first and the number of the others."""
+    *first, last = map(str, names)
+    if len(first) >= NAMED_MAX:
+        first, last = first[: NAMED_MAX - 1], f"{len(first) - NAMED_MAX + 2} more"
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def node_ids(nodes: Iterable[PlainNodeId]) -> list[str]:
+    """`N1`, `N2`, in order."""
+    return [plain_text(node) for node in sorted(set(nodes))]
+
+
+def nodes_listed(nodes: Iterable[PlainNodeId]) -> str:
+    """`N1 and N2`."""
+    return listed(node_ids(nodes))
+
+
+def numbered(noun: str, numbers: Iterable[int]) -> list[str]:
+    """`partition 1`, `partition 2`, in order."""
+    return [f"{noun} {number}" for number in sorted(set(numbers))]
+
+
+def some(noun: str, numbers: Collection[int]) -> str:
+    """`partition 3`, `partitions 1 and 2`, `12 partitions`."""
+    if len(numbers) > NAMED_MAX:
+        return counted(len(numbers), noun)
+    return f"{by_number(numbers, noun, noun + 's')} {listed(sorted(numbers))}"
+
+
+def counted(count: int, noun: str) -> str:
+    """`1 call`, `2 calls`."""
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def by_number(things: Collection[object] | int, one: str, several: str) -> str:
+    """The word that agrees with the subject."""
+    return one if (things if isinstance(things, int) else len(things)) == 1 else several
+
+
+def span(duration_ms: int) -> str:
+    """`45 s`, `4 min`, `30 h`, `3 days`."""
+    for unit_ms, unit in _TIME_UNITS:
+        if duration_ms >= 2 * unit_ms:
+            return f"{round(duration_ms / unit_ms)} {unit}"
+    return f"{max(1, round(duration_ms / 1000))} s"
+
+
+def size(size_bytes: int) -> str:
+    """`1.5 GiB`."""
+    unit_bytes, unit = next((u for u in _SIZE_UNITS if size_bytes >= u[0]), _SIZE_UNITS[-1])
+    return f"{size_bytes / unit_bytes:.1f} {unit}"

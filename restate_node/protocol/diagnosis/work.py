@@ -1,0 +1,239 @@
+"""Rules about users' work: deployments, invocations, keys, queues and schedules."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.protocol.diagnosis.situation import Situation
+from restate_node.protocol.diagnosis.words import (
+    by_number,
+    counted,
+    listed,
+    node_ids,
+    numbered,
+    some,
+    span,
+)
+from restate_node.types.diagnosis.facts import Blame, Failing, HeldKey, WorkFacts
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+
+PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.JOURNAL: 0, Blame.HANDLER: 10_000}
+"""Shorter failures are what retries are for."""
+KEY_WAIT_MS_MAX: Final = 3_000
+HOLDER_NOTE_MS: Final = 30_000
+HOLDER_WARNING_MS: Final = 600_000
+"""A holder that neither fails nor is paused may wait on purpose."""
+OUTBOX_MS_MAX: Final = 15_000
+FINDINGS_MAX: Final = 5
+"""Of one kind. The oldest come first."""
+
+
+def _work(situation: Situation) -> list[WorkFacts]:
+    return [answer.work for answer in situation.present.values()]
+
+
+def _failing(situation: Situation, blame: Blame) -> list[Failing]:
+    retried = (one for work in _work(situation) for one in work.retried if one.blame is blame)
+    return [one for one in retried if one.for_ms >= PATIENCE_MS[blame]]
+
+
+def _groups(all_: Iterable[Failing], key: Callable[[Failing], str]) -> list[list[Failing]]:
+    """Joins the reports of all leaders. Each group begins with its oldest."""
+    groups = defaultdict[str, list[Failing]](list)
+    for one in sorted(all_, key=lambda one: -one.for_ms):
+        groups[key(one)].append(one)
+    return list(groups.values())[:FINDINGS_MAX]
+
+
+def _count(group: Sequence[Failing]) -> int:
+    return sum(one.invocations for one in group)
+
+
+def _why(one: Failing) -> str:
+    return f"{one.error_code}: {one.message}" if one.message else one.error_code
+
+
+def _examples(group: Sequence[Failing]) -> Iterator[str]:
+    return (f"{one.example} of {one.handler} failed with {_why(one)}" for one in group)
+
+
+def _look_at(invocation: str, action: str) -> Remedy:
+    return Remedy(f"{action} For details, run", f"restatectl why invocation {invocation}")
+
+
+def hold(situation: Situation) -> Iterator[Finding]:
+    if (since_ms := situation.layout.held_since_ms) is not None:
+        yield Code.ON_HOLD.finding(
+            Severity.ERROR,
+            [situation.layout.cluster_name],
+            "The cluster is on hold: it accepts calls, but no handler runs.",
+            [f"the hold began {span(situation.now_ms - since_ms)} ago"],
+            Remedy("To end the hold, run", "restatectl release", "All waiting work runs at once."),
+        )
+
+
+def _is_stopped(situation: Situation) -> bool:
+    """Whether another finding explains why work waits."""
+    return bool(situation.outage) or situation.layout.held_since_ms is not None
+
+
+def deployments(situation: Situation) -> Iterator[Finding]:
+    for group in _groups(_failing(situation, Blame.DEPLOYMENT), lambda one: one.deployment):
+        first, handlers = group[0], sorted({one.handler for one in group})
+        count = _count(group)
+        yield Code.DEPLOYMENT_FAILS.finding(
+            Severity.ERROR,
+            (first.deployment, *handlers),
+            f"The deployment at {first.address or first.deployment} has failed for "
+            f"{span(first.for_ms)} ({_why(first)}): {counted(count, 'call')} of {listed(handlers)} "
+            f"{by_number(count, 'waits', 'wait')}.",
+            _examples(group),
+            _look_at(first.example, "Start the service, or register its new address."),
+        )
+
+
+def mismatches(situation: Situation) -> Iterator[Finding]:
+    paused = [one for work in _work(situation) for one in work.paused if one.blame is Blame.JOURNAL]
+    for group in _groups(_failing(situation, Blame.JOURNAL) + paused, lambda one: one.handler):
+        first = group[0]
+        yield Code.JOURNAL_MISMATCH.finding(
+            Severity.WARNING,
+            (first.handler, first.example),
+            f"{first.handler} has a journal mismatch, because its code has changed or is not "
+            f"deterministic: {counted(_count(group), 'invocation')} cannot continue.",
+            _examples(group),
+            _look_at(first.example, "Deploy the former code again, or kill the invocations."),
+        )
+
+
+def handlers(situation: Situation) -> Iterator[Finding]:
+    for group in _groups(_failing(situation, Blame.HANDLER), lambda one: one.handler):
+        first, count = group[0], _count(group)
+        yield Code.HANDLER_FAILS.finding(
+            Severity.WARNING,
+            (first.handler, first.example),
+            f"Attempts of {first.handler} have failed for {span(first.for_ms)} ({_why(first)}): "
+            f"{counted(count, 'call')} {by_number(count, 'waits', 'wait')} for a retry.",
+            _examples(group),
+            _look_at(first.example, "Mend the handler, or what it calls."),
+        )
+
+
+def paused(situation: Situation) -> Iterator[Finding]:
+    all_ = (one for work in _work(situation) for one in work.paused)
+    for group in _groups((o for o in all_ if o.blame is not Blame.JOURNAL), lambda o: o.handler):
+        failed, count = [one for one in group if one.error_code], _count(group)
+        first = (failed or group)[0]
+        cause = f"after failures ({_why(first)})" if failed else "by an operator"
+        yield Code.INVOCATIONS_PAUSED.finding(
+            Severity.WARNING if failed else Severity.NOTE,
+            (first.handler, first.example),
+            f"{counted(count, 'invocation')} of {first.handler} {by_number(count, 'is', 'are')} "
+            f"paused {cause}: callers wait.",
+            (f"{one.example} has been paused for {span(one.for_ms)}" for one in group),
+            Remedy("When the cause is gone, run", f"restate invocations resume {first.handler}"),
+        )
+
+
+def held_keys(situation: Situation) -> Iterator[Finding]:
+    keys = (key for work in _work(situation) for key in work.held_keys)
+    stuck = [(key, severity) for key in keys if (severity := _severity_of(key)) is not None]
+    stuck.sort(key=lambda found: (found[1] is Severity.NOTE, -found[0].waiting_ms))
+    for key, severity in stuck[:FINDINGS_MAX]:
+        name = f"a key of {key.service}" if key.key is None else f"{key.service}/{key.key}"
+        yield Code.KEY_HELD.finding(
+            severity,
+            (key.holder, key.service),
+            f"{key.holder} is {key.status} and holds {name}: other calls have waited for that key "
+            f"for {span(key.waiting_ms)}.",
+            [f"the holder has made no progress for {span(key.unchanged_ms)}"],
+            _look_at(key.holder, "Resume, cancel or kill the holder."),
+        )
+
+
+def _severity_of(key: HeldKey) -> Severity | None:
+    blocked_ms = min(key.waiting_ms, key.unchanged_ms)
+    is_stuck = key.status in ("paused", "backing-off") and blocked_ms >= KEY_WAIT_MS_MAX
+    if is_stuck or blocked_ms >= HOLDER_WARNING_MS:
+        return Severity.WARNING
+    return Severity.NOTE if blocked_ms >= HOLDER_NOTE_MS else None
+
+
+def paused_queues(situation: Situation) -> Iterator[Finding]:
+    if queues := {
+        queue: ms for work in _work(situation) for queue, ms in work.paused_queues.items()
+    }:
+        yield Code.QUEUE_PAUSED.finding(
+            Severity.NOTE,
+            queues,
+            f"An operator has paused {counted(len(queues), 'queue')}: the calls in "
+            f"{by_number(queues, 'it', 'them')} wait.",
+            (f"a call has waited in {queue} for {span(ms)}" for queue, ms in queues.items()),
+            Remedy("To start them, run", f"restate vqueues resume {min(queues)}"),
+        )
+
+
+def outboxes(situation: Situation) -> Iterator[Finding]:
+    old = [one for work in _work(situation) for one in work.outboxes if one.for_ms >= OUTBOX_MS_MAX]
+    if old and not situation.outage:
+        partitions = {one.partition for one in old}
+        yield Code.OUTBOX_STUCK.finding(
+            Severity.ERROR,
+            numbered("partition", partitions),
+            f"The outbox of {some('partition', partitions)} does not drain: calls between "
+            "services wait.",
+            (f"a message of partition {o.partition} has waited for {span(o.for_ms)}" for o in old),
+            Remedy("Read the log of the leader. To see the logs, run", "restatectl logs list"),
+        )
+
+
+def backlogs(situation: Situation) -> Iterator[Finding]:
+    work = {node: answer.work for node, answer in situation.present.items()}
+    work = {node: one for node, one in work.items() if one.backlog >= one.earlier_backlog > 0}
+    if work and not _is_stopped(situation):
+        count = sum(one.backlog for one in work.values())
+        yield Code.BACKLOG_GROWS.finding(
+            Severity.WARNING,
+            node_ids(work),
+            f"A backlog of {counted(count, 'call')} has not shrunk for a minute: new calls of "
+            "these services wait behind it.",
+            (f"N{n} has {w.backlog:,}, and had {w.earlier_backlog:,}" for n, w in work.items()),
+            Remedy(
+                "Give the services more capacity, or send less. To see the calls, run",
+                "restate invocations list --status ready",
+            ),
+        )
+
+
+def schedules(situation: Situation) -> Iterator[Finding]:
+    missed = [one for work in _work(situation) for one in work.schedules]
+    for one in missed[:FINDINGS_MAX] if not _is_stopped(situation) else ():
+        cause = one.problem or "its leader is behind"
+        remedy = Remedy("To see its state, run", "restatectl schedules list")
+        if one.running is not None and one.problem is None:
+            cause = f"its run {one.running} has not ended"
+            remedy = _look_at(one.running, "End that run, or change the overlap of the schedule.")
+        yield Code.SCHEDULE_MISSES_RUNS.finding(
+            Severity.WARNING,
+            [one.schedule],
+            f"The schedule {one.schedule} misses its runs: {cause}.",
+            [f"the first missed run was due {span(one.late_ms)} ago"],
+            remedy,
+        )
+
+
+RULES: Final = (
+    hold,
+    deployments,
+    mismatches,
+    handlers,
+    paused,
+    held_keys,
+    paused_queues,
+    outboxes,
+    backlogs,
+    schedules,
+)

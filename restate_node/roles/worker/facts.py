@@ -1,0 +1,95 @@
+"""Reads the facts of a worker for a diagnosis. `leader.waiting_work` reads those of one leader.
+
+It also remembers what it has read: only a change over time shows that something is stuck.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from restate_node.protocol.diagnosis.documents import replica_of
+from restate_node.protocol.diagnosis.trends import Trend
+from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.leader.waiting_work import WaitingWork
+from restate_node.roles.worker.replica.processor import PartitionProcessor
+from restate_node.runtime.ports import StoreError
+from restate_node.types.diagnosis.facts import Failing, Progress, ReplicaFacts, WorkFacts
+from restate_node.types.ids import PartitionId
+
+PROGRESS_SPAN_S: Final = 8.0
+BACKLOG_SPAN_S: Final = 60.0
+PARTITION_S_MAX: Final = 0.002
+
+
+class WorkerFacts:
+    """One for each worker."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        processors: Callable[[], Mapping[PartitionId, PartitionProcessor]],
+        why_untrimmed: Callable[[PartitionId], str | None],
+    ) -> None:
+        self._context = context
+        self._processors = processors
+        self._why_untrimmed = why_untrimmed
+        self._progress: dict[PartitionId, Trend[Progress]] = {}
+        self._backlog = Trend[int](BACKLOG_SPAN_S)
+        self._last_work: WaitingWork | None = None
+
+    def replicas(self) -> tuple[ReplicaFacts, ...]:
+        """The replicas of this node."""
+        processors, former = sorted(self._processors().items()), self._progress
+        self._progress = {n: former.get(n) or Trend(PROGRESS_SPAN_S) for n, _ in processors}
+        return tuple(self._replica(number, processor) for number, processor in processors)
+
+    def _replica(self, number: PartitionId, processor: PartitionProcessor) -> ReplicaFacts:
+        facts, life = replica_of(processor.status()), processor.life
+        progress = replace(facts.progress, is_writing=life is not None and life.duty.is_writing)
+        trend, now_s = self._progress[number], self._context.clock.monotonic()
+        trend.note(progress, now_s)
+        return replace(
+            facts,
+            progress=progress,
+            earlier=trend.earlier(now_s),
+            obstacle=processor.obstacle if facts.problem else None,
+            untrimmed=self._why_untrimmed(number) if facts.is_leader else None,
+            repository_failure=life and life.snapshots and life.snapshots.failure,
+        )
+
+    async def work(self) -> WorkFacts:
+        """The work of the partitions that this node leads. Cancellation-safe."""
+        clock, budget = self._context.clock, self._context.turn_budget
+        failing = self._context.services.failing.examples(clock.unix_ms())
+        work = WaitingWork(failing, clock.unix_ms(), self._last_work)
+        for processor in self._processors().values():
+            await budget.room_for(PARTITION_S_MAX)
+            began_s, life = clock.monotonic(), processor.life
+            if life is not None and life.duty.leadership.is_leader:
+                with suppress(StoreError, CorruptTable):  # the processor reports it
+                    work.read(life.store, life.duty.work)
+            budget.spend(clock.monotonic() - began_s)
+        self._last_work, facts = work, work.facts()
+        if not facts.backlog:
+            self._backlog = Trend[int](BACKLOG_SPAN_S)
+        self._backlog.note(facts.backlog, clock.monotonic())
+        return replace(
+            facts,
+            retried=tuple(map(self._with_address, facts.retried)),
+            earlier_backlog=self._backlog.earlier(clock.monotonic()) or 0,
+        )
+
+    def _with_address(self, failing: Failing) -> Failing:
+        """Without credentials and query, which may be secret."""
+        deployment = self._context.services.schema.value.deployment(failing.deployment)
+        if deployment is None:
+            return failing
+        parts = urlsplit(deployment.uri)
+        address = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="").geturl()
+        return replace(failing, address=address)

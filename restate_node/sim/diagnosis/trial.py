@@ -1,0 +1,185 @@
+"""One seed: what the diagnosis says about a cluster before and during one lasting fault.
+
+    start ─▶ at work, no fault: looks ─▶ the fault ─▶ `NOTICE_SECONDS` ─▶ looks, beside the checkers
+
+The checkers are those of a cluster at rest. They read the simulated machines, and not the facts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any, Final
+
+from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
+from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.protocol.diagnosis.documents import joined
+from restate_node.protocol.diagnosis.judge import judge
+from restate_node.runtime.simulated.hosts import Life, SimClock
+from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.runtime.simulated.substitution import substituted
+from restate_node.sim.checkers import nodesets_satisfy, outage_ends, redundancy_returns
+from restate_node.sim.checkers.checker import violations
+from restate_node.sim.diagnosis.causes import CAUSES, Cause, Scene
+from restate_node.sim.faults.service_trouble import ServicePark
+from restate_node.sim.formation_run import form_cluster
+from restate_node.sim.history.cluster import ClusterSeen
+from restate_node.sim.history.events import Healed, History, PatchAcknowledged
+from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.timeline import Timeline
+from restate_node.sim.load import Kind, Load
+from restate_node.sim.operating.console import Console
+from restate_node.sim.operating.survey import survey
+from restate_node.sim.scenario import Scenario, SnapshotPolicy
+from restate_node.sim.workloads import invocations, registration, state_writes
+from restate_node.sim.workloads.handlers import Handlers
+from restate_node.sim.workloads.workload import Stage
+from restate_node.sim.world import IngressLife, NodeLife, World, WorldOptions
+from restate_node.types.diagnosis.findings import Diagnosis, Verdict
+from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.partition_keys import partition_key_of_key
+
+FORMING_SECONDS: Final = 6.0
+NOTICE_SECONDS: Final = 10.0
+"""For failure detectors and scrubbers. It is also the longest pause between two writes."""
+LOOKS: Final = 2
+LOOK_SECONDS: Final = 1.0
+WRITE_SECONDS: Final = 0.5
+KEYS: Final = 12
+LOAD: Final = Load((Kind.COUNTER, Kind.PROGRAM), pause_seconds=1.5)
+CHECKERS: Final = (outage_ends.CHECKER, nodesets_satisfy.CHECKER, redundancy_returns.CHECKER)
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The result of a trial. Each list has a line for each mistake."""
+
+    seed: int
+    cause: str
+    wrong_cause: list[str] = field(default_factory=list[str])
+    falsely_healthy: list[str] = field(default_factory=list[str])
+    false_alarms: list[str] = field(default_factory=list[str])
+    red_looks: int = 0
+
+
+class _Trial:
+    def __init__(self, loop: SimLoop, seed: int, cause: Cause) -> None:
+        self.outcome = Outcome(seed, cause.name)
+        self._loop, self._cause = loop, cause
+        self._rng = rng = loop.streams.stream("trial")
+        self._stage = Stage(load=LOAD)
+        self._tasks: list[asyncio.Task[Any]] = []
+        # Without a repository, damage to all replicas lasts.
+        has_repository = cause.code is Code.REPOSITORY_FAILS or (
+            cause.code is not Code.REPLICA_DAMAGED and rng.random() < 0.3
+        )
+        policy = SnapshotPolicy(every_records=30) if has_repository else None
+        self.scenario = Scenario(policy, load=LOAD)
+        hosts = tuple(f"n{number}" for number in range(1, rng.choice((3, 3, 3, 4)) + 1))
+        options = WorldOptions(hosts, partitions=rng.choice((2, 3)), scenario=self.scenario)
+        self._recorder = recorder = Recorder(loop, Timeline(loop.trace))
+        self._world = World(loop, options, recorder, lambda _: None, self._serve, self._call)
+        self._console = Console(self._world, rng, self.outcome.false_alarms.append)
+        now_ms = SimClock(loop).unix_ms
+        handlers = Handlers(recorder, self._stage.book, rng, now_ms, 1.0, may_pause=False)
+        ServicePark(self._world.services, handlers.service(), registration.ADDRESSES)
+
+    def _serve(self, life: NodeLife) -> None:
+        self._spawn(life, life.node.doctor.watch())
+        self._spawn(life, registration.run(life, self._stage))
+        self._spawn(life, _write(life))
+
+    def _call(self, life: IngressLife) -> None:
+        self._spawn(life, invocations.run(life, self._stage))
+
+    def _spawn(self, life: NodeLife, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        self._tasks.append(self._loop.spawn(life.incarnation, work, "trial"))
+        return self._tasks[-1]
+
+    async def run(self) -> None:
+        world, outcome = self._world, self.outcome
+        await form_cluster(world, world.options.forms, self._rng)
+        await asyncio.sleep(FORMING_SECONDS)
+        for _ in range(LOOKS):
+            await asyncio.sleep(LOOK_SECONDS)
+            if (quiet := await self._diagnose()).verdict is not Verdict.HEALTHY:
+                outcome.false_alarms.append(quiet.findings[0].summary)
+        hosts = self._rng.sample(world.hosts, len(world.hosts))
+        ids = {life.host: f"N{me.id}" for life in world.lives if (me := life.node.cache.me)}
+        victims = {ids[host] for host in hosts[: self._cause.victims]}
+        fault = asyncio.ensure_future(self._cause.strike(Scene(self._console, hosts, self._rng)))
+        await asyncio.sleep(NOTICE_SECONDS)
+        for _ in range(LOOKS):
+            await asyncio.sleep(LOOK_SECONDS)
+            await self._look(victims)
+        fault.cancel()
+
+    async def _look(self, victims: set[str]) -> None:
+        diagnosis, red = await self._diagnose(), await self._red()
+        first = diagnosis.findings[0] if diagnosis.findings else None
+        if not first or first.code != self._cause.code.text or victims - set(first.subjects):
+            self.outcome.wrong_cause.append(first.summary if first else "no finding")
+        self.outcome.red_looks += bool(red)
+        if diagnosis.verdict is Verdict.HEALTHY:
+            self.outcome.falsely_healthy += red
+
+    async def _diagnose(self) -> Diagnosis:
+        """As `restatectl doctor` does: one node asks all, and the others answer directly."""
+        lives = [life for life in self._world.lives if life.incarnation.life is not Life.PAUSED]
+        self._rng.shuffle(lives)
+        first = await self._spawn(lives[0], lives[0].node.doctor.collect())
+        silent = {silence.name for silence in first.silences}
+        direct = [
+            await self._spawn(life, life.node.doctor.collect(only_own=True))
+            for life in lives
+            if life.host in silent
+        ]
+        return judge(joined([first, *direct]))
+
+    async def _red(self) -> list[str]:
+        """What the checkers say, as if all faults had ended a while ago."""
+        now, recorded = self._recorder.now(), self._recorder.history
+        await survey(self._console)
+        if (seen := recorded.last(ClusterSeen)) is None or seen.at < now:
+            return ["the metadata store does not answer"]
+        history = History()
+        for event in (*recorded.of(PatchAcknowledged), Healed(now - NOTICE_SECONDS), seen):
+            history.add(event)
+        return [str(violation) for violation in violations(CHECKERS, history)]
+
+
+async def _write(life: NodeLife) -> None:
+    """Write to each partition in turn, so that V4 sees which ones accept writes."""
+    for number in count():
+        await asyncio.sleep(WRITE_SECONDS)
+        key = f"k{number % KEYS}"
+        partition = life.node.cache.partition_table.value.partition_of(partition_key_of_key(key))
+        if partition is None:
+            continue
+        request = PatchState(partition.id, state_writes.SERVICE, key, {})
+        with suppress(Unanswered, OutcomeUnknown, TimeoutError):
+            async with asyncio.timeout(WRITE_SECONDS):
+                calls, to = life.node.parts.calls, partition_key_of_key(key)
+                done = await calls.call(to, lambda _, sent=request: sent, Proposed, once=True)
+                life.record(PatchAcknowledged, partition.id, done.lsn)
+
+
+def run_trial(seed: int) -> Outcome:
+    """The seeds take the causes in turn."""
+    gc.collect()
+
+    async def main(loop: SimLoop) -> None:
+        trial = _Trial(loop, seed, CAUSES[seed % len(CAUSES)])
+        outcomes.append(trial.outcome)
+        with substituted(trial.scenario.pace.substitutions()):
+            await trial.run()
+
+    outcomes: list[Outcome] = []
+    with NodeLogs().captured():
+        simulate(seed, main)
+    return outcomes[0]

@@ -1,0 +1,306 @@
+"""What nodes know about themselves, as one document. `protocol.diagnosis` judges it.
+
+Nodes send facts as msgpack, and `restatectl doctor` receives and stores them as JSON. Fields have
+names, so a release ignores those that it does not know: add fields with defaults, and no members of
+enums. Times are ages, so that a document reads the same later, and on a machine with another clock.
+
+Fields that contain users' text say so. `protocol.diagnosis.documents` removes them from bundles.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Final
+
+import msgspec
+
+from restate_node.types.ids import PlainNodeId
+from restate_node.types.messages.processors import Transfer
+from restate_node.types.nodes import Node
+from restate_node.types.partitions import PARTITIONS_MAX
+
+CERTIFICATE_NOTICE_MS: Final = 14 * 86_400_000
+RENEWED_NOTICE_PART: Final = 4
+"""Programs that renew certificates do so when a third of the lifetime is left, or earlier."""
+
+
+class _Facts(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Base of all structs in this module."""
+
+
+# ---------------------------------------------------------------- replicas
+
+
+class Obstacle(StrEnum):
+    """Why a replica does not run."""
+
+    TRIM_GAP = "trim-gap"
+    DAMAGE = "damage"
+    RECORD = "record"
+    OTHER = "other"
+
+
+class Progress(_Facts, frozen=True):
+    """The position of a replica at one time."""
+
+    applied_lsn: int = 0
+    last_lsn: int = 0
+    """The last record of its log that it knows of."""
+    is_writing: bool = False
+    """It leads, and some of its records wait for the log."""
+
+
+class ReplicaFacts(_Facts, frozen=True):
+    """One replica of a partition."""
+
+    partition: int
+    is_leader: bool = False
+    is_active: bool = False
+    progress: Progress = Progress()
+    earlier: Progress | None = None
+    """Its progress some seconds ago. None if it was not asked then."""
+    obstacle: Obstacle | None = None
+    problem: str | None = None
+    """The text of the obstacle. That of `RECORD` may contain users' text."""
+    transfer: Transfer | None = None
+    differs_at_lsn: int | None = None
+    untrimmed: str | None = None
+    """Why this leader can never trim its log."""
+    repository_failure: str | None = None
+
+
+# ---------------------------------------------------------------- the work of leaders
+
+
+class Blame(StrEnum):
+    """What makes attempts fail."""
+
+    DEPLOYMENT = "deployment"
+    """Requests do not reach the handler."""
+    JOURNAL = "journal"
+    HANDLER = "handler"
+
+
+class Failing(_Facts, frozen=True):
+    """Invocations of one handler whose attempts fail in the same way."""
+
+    blame: Blame
+    handler: str
+    invocations: int
+    example: str
+    for_ms: int
+    error_code: str = ""
+    message: str = ""
+    """Users' text."""
+    deployment: str = ""
+    address: str = ""
+
+
+class HeldKey(_Facts, frozen=True):
+    """A key of an object, for which calls wait."""
+
+    service: str
+    holder: str
+    status: str
+    """That of the holder, as in SQL."""
+    unchanged_ms: int
+    """For how long the holder has made no progress."""
+    waiting_ms: int
+    key: str | None = None
+    """Users' text."""
+
+
+class Undelivered(_Facts, frozen=True):
+    """The oldest message in the outbox of a partition."""
+
+    partition: int
+    for_ms: int
+
+
+class MissedRuns(_Facts, frozen=True):
+    """A schedule that does not run as it was defined."""
+
+    schedule: str
+    late_ms: int
+    """Since the first moment that has had no run."""
+    running: str | None = None
+    """The earlier run that is in the way."""
+    problem: str | None = None
+    """Why the leader has paused it."""
+
+
+class WorkFacts(_Facts, frozen=True):
+    """The work of the partitions that a node leads. Each list has only the first few."""
+
+    retried: tuple[Failing, ...] = ()
+    paused: tuple[Failing, ...] = ()
+    """Without `error_code`, an operator has paused the example."""
+    held_keys: tuple[HeldKey, ...] = ()
+    outboxes: tuple[Undelivered, ...] = ()
+    schedules: tuple[MissedRuns, ...] = ()
+    backlog: int = 0
+    """Calls that wait for their turn, or in the backlogs of producers."""
+    earlier_backlog: int = 0
+    """The same a minute ago, if there has been a backlog since."""
+    paused_queues: dict[str, int] = {}
+    """For how many milliseconds calls have waited in each."""
+
+
+# ---------------------------------------------------------------- nodes
+
+
+class DiskFacts(_Facts, frozen=True):
+    """The disk of a data directory."""
+
+    free_bytes: int = 0
+    size_bytes: int = 0
+    is_full: bool = False
+    full_in_ms: int | None = None
+    """Set while the free space shrinks steadily."""
+
+
+class LogStoreFacts(_Facts, frozen=True):
+    """The store of a log server."""
+
+    has_failed: bool = False
+    syncing_ms: int = 0
+    """For how long the present fsync has run."""
+    damage: str | None = None
+    is_paused: bool = False
+    """The disk refuses writes for lack of space or quota, or the store is being replaced."""
+
+
+class VoteFacts(_Facts, frozen=True):
+    """The view of a metadata server."""
+
+    votes: bool = False
+    leads: bool = False
+    members: tuple[PlainNodeId, ...] = ()
+    members_version: int = 0
+
+
+class CertificateFacts(_Facts, frozen=True):
+    """A certificate that a node depends on."""
+
+    file: str
+    left_ms: int
+    """Negative after it has expired."""
+    lifetime_ms: int
+    is_renewed: bool = False
+    """The node has seen it replaced."""
+
+    @property
+    def needs_renewal(self) -> bool:
+        """Whether an operator has to replace it now."""
+        notice_ms = CERTIFICATE_NOTICE_MS
+        if self.is_renewed:
+            notice_ms = min(notice_ms, self.lifetime_ms // RENEWED_NOTICE_PART)
+        return self.left_ms < notice_ms
+
+
+class SecurityFacts(_Facts, frozen=True):
+    """The ports of a process."""
+
+    certificates: tuple[CertificateFacts, ...] = ()
+    open_ports: tuple[str, ...] = ()
+    has_side_door: bool = False
+    """Other ports require tokens, but any client may use the port for nodes."""
+
+
+class Link(_Facts, frozen=True):
+    """A broken link that begins at the reporting node."""
+
+    to: PlainNodeId
+    through: PlainNodeId | None = None
+
+
+class PeerFacts(_Facts, frozen=True):
+    """What a node knows of the others."""
+
+    out_of_reach: tuple[PlainNodeId, ...] = ()
+    on_probation: tuple[PlainNodeId, ...] = ()
+    broken_links: tuple[Link, ...] = ()
+    silent_ms: dict[PlainNodeId, int] = {}
+    clocks_ahead_ms: dict[PlainNodeId, int] = {}
+
+
+class Details(_Facts, frozen=True):
+    """What a bundle has for people. The judge does not read it."""
+
+    configuration: dict[str, str]
+    metrics: tuple[str, ...]
+    log: tuple[str, ...]
+
+
+class NodeFacts(_Facts, frozen=True):
+    """The answer of one node. Of a node before format 3, only a part is known."""
+
+    name: str
+    is_ready: bool = True
+    is_stopping: bool = False
+    awaits_provisioning: bool = False
+    uptime_ms: int = 0
+    peers: PeerFacts = PeerFacts()
+    disk: DiskFacts = DiskFacts()
+    log_store: LogStoreFacts | None = None
+    vote: VoteFacts | None = None
+    replicas: tuple[ReplicaFacts, ...] = ()
+    work: WorkFacts = WorkFacts()
+    security: SecurityFacts = SecurityFacts()
+    options: dict[str, str] = {}
+    """The values of `protocol.diagnosis.shared_options` that apply to its roles."""
+    details: Details | None = None
+
+
+class Silence(_Facts, frozen=True):
+    """A member that gave no facts."""
+
+    name: str
+    reason: str
+    is_refused: bool = False
+    """Its machine answers, but no process listens."""
+
+
+# ---------------------------------------------------------------- the cluster
+
+
+class Copies(_Facts, frozen=True):
+    """The logs that have a segment with this nodeset and replication."""
+
+    nodeset: tuple[PlainNodeId, ...]
+    replication: str
+    logs: tuple[int, ...]
+    sequencer: PlainNodeId | None = None
+
+
+class Layout(_Facts, frozen=True):
+    """What the metadata says about the cluster."""
+
+    cluster_name: str
+    versions: tuple[int, ...]
+    """Of the nodes configuration, the logs and the partition table."""
+    members: tuple[Node, ...]
+    partitions: Annotated[int, msgspec.Meta(ge=0, le=PARTITIONS_MAX)]
+    replicas: int
+    """How many replicas a partition should have."""
+    log_replication: str
+    open_segments: tuple[Copies, ...] = ()
+    ended_segments: tuple[Copies, ...] = ()
+    held_since_ms: int | None = None
+    identity: str = ""
+    """The fingerprint of the cluster."""
+
+
+class ClusterFacts(_Facts, frozen=True):
+    """The document. Without a layout, no node that answered has joined a cluster."""
+
+    taken_at_ms: int = 0
+    layout: Layout | None = None
+    nodes: tuple[NodeFacts, ...] = ()
+    silences: tuple[Silence, ...] = ()
+
+
+class GetFacts(_Facts, frozen=True):
+    """Asks a node for its `NodeFacts`. Since format 3."""
+
+    with_details: bool = False

@@ -1,0 +1,56 @@
+"""What a diagnosis says. As JSON, these structs are the output of `restatectl doctor --json`."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+NO_RISK: Final = "None."
+
+
+class Severity(StrEnum):
+    """The worst comes first."""
+
+    ERROR = "error"
+    """Calls fail, or data is at risk now."""
+    WARNING = "warning"
+    """Redundancy is reduced, or something will fail if left alone."""
+    NOTE = "note"
+    """Advice."""
+
+
+class Verdict(StrEnum):
+    """The state of the cluster in one word. Their order gives the exit codes of `doctor`."""
+
+    HEALTHY = "healthy"
+    WARNING = "warning"
+    ERROR = "error"
+    UNKNOWN = "unknown"
+
+
+class Remedy(msgspec.Struct, frozen=True):
+    """The next step. The action is a sentence that leads to the command."""
+
+    action: str
+    command: str
+    risk: str = NO_RISK
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """One cause. The summary names it, and its effect on callers."""
+
+    code: str
+    severity: Severity
+    subjects: tuple[str, ...]
+    summary: str
+    evidence: tuple[str, ...]
+    remedy: Remedy
+
+
+class Diagnosis(msgspec.Struct, frozen=True):
+    """The verdict, and the findings with the worst first."""
+
+    verdict: Verdict
+    findings: tuple[Finding, ...]

@@ -1,0 +1,27 @@
+"""The command that tests the diagnosis in the simulator, and that it can fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.protocol.diagnosis import judge
+from restate_node.sim.diagnosis.__main__ import main
+from restate_node.sim.diagnosis.causes import CAUSES
+
+
+def test_a_blind_judge_is_noticed(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Goal: the figures have teeth. Method: a lost vote, with all rules and with none."""
+    seed = str(next(n for n, cause in enumerate(CAUSES) if "metadata store" in cause.name))
+    assert main(["--seeds", "1", "--first", seed]) == 0
+    monkeypatch.setattr(judge, "RULES", ())
+    assert main(["--seeds", "1", "--first", seed]) == 1
+    assert "wrong cause: no finding" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_each_cause_comes_first(capsys: pytest.CaptureFixture[str]) -> None:
+    """Goal: each kind of fault gets its finding. Method: one seed for each."""
+    assert main(["--seeds", str(len(CAUSES))]) == 0
+    assert "(100.0%)" in capsys.readouterr().out
