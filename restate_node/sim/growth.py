@@ -13,6 +13,8 @@ from restate_node.sim.operating.operator import Operator
 from restate_node.sim.world import World
 
 LOOK_SECONDS: Final = 0.1
+TRIMMED_LOGS_MAX: Final = 5
+"""Of many partitions, some have none of the clients' keys, and so nothing to trim."""
 
 
 async def grow(world: World, operator: Operator) -> None:
@@ -20,7 +22,8 @@ async def grow(world: World, operator: Operator) -> None:
     first, *others = world.hosts
     world.start(first)
     history, partitions = world.recorder.history, set(range(world.options.partitions))
-    while not partitions <= {trim.log for trim in history.of(Trimming)}:  # noqa: ASYNC110
+    wanted = min(len(partitions), TRIMMED_LOGS_MAX)
+    while len(partitions & {t.log for t in history.of(Trimming)}) < wanted:  # noqa: ASYNC110
         await asyncio.sleep(LOOK_SECONDS)
     for host in others:
         world.start(host)
