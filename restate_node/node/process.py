@@ -293,7 +293,7 @@ async def _serve_clients(
     for server in servers:
         await server.started.wait()
     reached.listening.set()
-    await _announce(node, addresses, security.open_ports(addresses))
+    await _announce(node, addresses, security.open_ports(addresses, node.live.options))
     reached.serving.set()
 
 

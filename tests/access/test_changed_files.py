@@ -24,6 +24,7 @@ from tests.access.guarded_node import (
     write_tokens,
 )
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
+from tests.diagnosis.doctor_calls import diagnose
 from tests.process.node_processes import HOST, NodeProcess, eventually, run
 from tests.process.sdk_services import serve_here
 from tests.process.test_ingress_processes import metric, wait_for_child
@@ -88,6 +89,7 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
             await change(node, *base, 'auth.mode = "require"')
             await until(lambda: gets(401))
             assert len(logged(node, "port for nodes is open")) == 1
+            assert "nodes-port-open" in [one["code"] for one in diagnose(node)["findings"]]
             lines = len(logged(node))
             assert all([await gets(401, f"wrong-{number}") for number in range(200)])
             assert len(logged(node)) <= lines + 2

@@ -34,8 +34,10 @@ def test_the_configuration_for_production(tmp_path: Path) -> None:
     (tmp_path / "snapshots").mkdir()
     write_tokens(tmp_path)
 
+    addresses = ",".join(f"{HOST}:{fabric}" for fabric, _, _ in ports.values())
+
     def ctl(*words: str) -> Outcome:
-        command = ["restatectl", "--yes", "--address", f"{HOST}:{ports[1][0]}", *words]
+        command = ["restatectl", "--yes", "--address", addresses, *words]
         return run(command, variables={"RESTATE_CLUSTER_SECRET": SECRET})
 
     with ExitStack() as stack:
@@ -58,6 +60,10 @@ def test_the_configuration_for_production(tmp_path: Path) -> None:
         eventually(
             lambda: any("full backup taken" in log.read_text() for log in logs), 120, "backup"
         )
+        waited = ctl("doctor", "--json", "--wait", "50s")
+        diagnosis = json.loads(waited.out)
+        assert (waited.code, diagnosis["verdict"]) == (0, "healthy"), diagnosis
+        assert "options-differ" not in [finding["code"] for finding in diagnosis["findings"]]
         assert http(f"http://{HOST}:{ports[2][1]}/services")[0] == 401
         assert ctl("status").out.count("Member") == 3
     events = [json.loads(line)["event"] for log in logs for line in log.read_text().splitlines()]

@@ -43,13 +43,15 @@ def section(directory: Path, *lines: str) -> str:
         ("", "require", []),
         ('ingress.tls-mode = "off"\n', "require", ["[::]:8080 (ingress)"]),
         (WITH_SECRET, "off", ["[::]:8080 (ingress)"]),
+        ('auth = {mode = "require", tokens-file = "t"}\n', "off", OPEN[:1]),
+        ('auth = {mode = "log", tokens-file = "t"}\n', "off", OPEN),
         (f"require-cluster-secret = false\n{WITH_SECRET}", "off", OPEN),
     ],
 )
 def test_ports_that_are_open(tmp_path: Path, before: str, mode: str, found: list[str]) -> None:
     """Goal: an operator learns which ports are open to all. How: three locations, some secured."""
-    security = PortSecurity(load(before + section(tmp_path, f'mode = "{mode}"')))
-    assert security.open_ports(PORTS) == found
+    options = load(before + section(tmp_path, f'mode = "{mode}"'))
+    assert PortSecurity(options).open_ports(PORTS, options) == found
 
 
 def caller(authorization: str = "", path: str = "/a/B", **more: bool) -> RequestSender:

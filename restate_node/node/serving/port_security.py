@@ -19,7 +19,7 @@ from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsCalls, TlsPort
 from restate_node.types.cluster_secret import secret_of
 from restate_node.types.diagnosis.facts import SecurityFacts
-from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 
 if TYPE_CHECKING:  # An ingress process does not load the libraries of the control plane.
@@ -70,13 +70,15 @@ class PortSecurity:
             plaintext_answer=PLAINTEXT_ANSWER,
         )
 
-    def open_ports(self, addresses: Mapping[str, ListenAddress]) -> list[str]:
-        """The ports that accept plaintext from any client, on all addresses of the machine."""
+    def open_ports(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> list[str]:
+        """The ports that serve any client in plaintext, on all addresses of the machine."""
+        modes = dict[str, AuthMode](zip(("admin", "ingress"), options.auth_modes, strict=True))
         return [
             f"{address} ({name})"
             for name, address in addresses.items()
             if address.host in ANY_HOST
             and self._modes[name] is not TlsMode.REQUIRE
+            and modes.get(name) is not AuthMode.REQUIRE
             and not (name == "fabric" and self._secret is not None and self._secret.is_required)
         ]
 
@@ -101,7 +103,7 @@ class PortSecurity:
         """For a diagnosis."""
         expiries = () if self.certificates is None else self.certificates.expiries()
         return SecurityFacts(
-            expiries, tuple(self.open_ports(addresses)), is_side_door_open(options)
+            expiries, tuple(self.open_ports(addresses, options)), is_side_door_open(options)
         )
 
     def admission(

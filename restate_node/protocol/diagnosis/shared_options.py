@@ -37,6 +37,11 @@ SHARED_OPTIONS: Final = (
     SharedOption("networking.message-size-limit"),
     SharedOption("gossip-"),
     SharedOption("tls.mode"),
+    SharedOption("auth.mode"),
+    SharedOption("admin.auth-mode", Role.ADMIN),
+    SharedOption("ingress.auth-mode", Role.HTTP_INGRESS),
+    SharedOption("auth.jwt."),
+    SharedOption("auth.networks."),
 )
 
 
