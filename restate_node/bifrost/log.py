@@ -70,6 +70,7 @@ from restate_node.types.log.chains import (
 )
 from restate_node.types.log.offsets import LogTail, Lsn, TailState, to_lsn, to_offset
 from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.timestamps import hlc
 
 logger = structlog.get_logger(__name__)
 
@@ -224,7 +225,7 @@ class Bifrost:
         """Create the log unless it exists. Raises LogUnavailable."""
         if self._metadata.logs.value.chain(log) is None:
             params = self._params(log, None, ANY_SEGMENT)
-            await self._keeper.edit(AddLog(log, params))
+            await self._keeper.edit(AddLog(log, params, hlc(self.unix_ms())))
 
     async def open_segment(self, log: LogId, failed: SegmentIndex | None) -> OpenSegment:
         """Return the open segment. If the chain ends with a marker or with the failed segment, open
@@ -260,7 +261,8 @@ class Bifrost:
                 return Reconfigured(former, former.base_lsn, former)
             params = self._params(log, chain, request)
             base = await self._sealed_tail(former)
-            outcome = await self._keeper.edit(ExtendLog(log, expected, base, params))
+            edit = ExtendLog(log, expected, base, params, hlc(self.unix_ms()))
+            outcome = await self._keeper.edit(edit)
             match outcome:
                 case Edited(extended) | Unchanged(extended):
                     logger.info("log reconfigured", log=log, base_lsn=base)

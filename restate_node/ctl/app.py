@@ -27,7 +27,7 @@ NOUNS: tuple[tuple[str, str, str], ...] = (
     ("status", "status", "Overview of the cluster: nodes, leaders, logs, metadata"),
     ("doctor", "doctor", "What is wrong with the cluster, and what to do"),
     ("nodes", "node_retirement", "The members of the cluster"),
-    ("logs", "log_changes", "The logs: chains of segments, tails"),
+    ("logs", "log_changes", "The logs: chains of segments, tails, records"),
     ("partitions", "partition_policies", "Partition processors: leaders, followers, progress"),
     ("config", "config", "The configuration of the cluster"),
     ("metadata", "metadata", "Raw objects of the metadata store"),

@@ -16,10 +16,12 @@ import inspect
 import os
 import platform
 import re
+import select
 import sys
 import textwrap
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
@@ -27,8 +29,8 @@ import typer
 
 from restate_node.ctl.errors import CtlError, ReaderLeft, one_line
 from restate_node.ctl.groups import prefix_group
-from restate_node.ctl.output.render import Block, Report, render, render_json
-from restate_node.ctl.output.times import TimeStyle
+from restate_node.ctl.output.render import PRINTED, Block, Report, render, render_json
+from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.ctl.settings import GivenOptions, Settings
 from restate_node.runtime.terminal import visible
 
@@ -132,6 +134,8 @@ def accept_common_options(app: typer.Typer, *more: inspect.Parameter) -> None:
 
 def deliver(report: Report, settings: Settings) -> None:
     """Print a report; typer.Exit if it has problems or an exit code."""
+    if report is PRINTED:
+        return
     if settings.json:
         emit(render_json(report.document))
     else:
@@ -150,6 +154,20 @@ def emit(text: str, *, to_stderr: bool = False) -> None:
         stream.flush()
     except BrokenPipeError:
         raise ReaderLeft from None
+
+
+def check_reader() -> None:
+    """Raise ReaderLeft if stdout is a closed pipe, also while there is nothing to print."""
+    with suppress(OSError, ValueError):  # a stream without a descriptor
+        watch = select.poll()
+        watch.register(sys.stdout, 0)  # errors are always reported
+        if watch.poll(0):
+            raise ReaderLeft
+
+
+def machine_times(time_format: TimeFormat) -> TimeStyle:
+    """Moments as seen from now."""
+    return TimeStyle(time_format, time.time_ns() // 1_000_000)
 
 
 async def unless_interrupted(driven: Awaitable[Report]) -> Report:
@@ -175,7 +193,7 @@ async def _drive(
     async with Cluster(
         settings.addresses, timeouts, single=settings.single, tls=settings.tls
     ) as cluster:
-        now = TimeStyle(settings.time_format, time.time_ns() // 1_000_000)
+        now = machine_times(settings.time_format)
         return await body(Session(settings, cluster, now), **values)
 
 

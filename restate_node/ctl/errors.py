@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from restate_node.runtime.terminal import visible
 
 CONNECTION_REFUSED = "unavailable: connection refused"
+NO_REPOSITORY = "failed precondition: no snapshot repository is configured"
 
 
 class CtlError(Exception):
@@ -70,6 +71,8 @@ class CallFailed(CtlError):
     @property
     def final(self) -> bool:
         """Whether every other node would reject the request, too."""
+        if self.reason.startswith(NO_REPOSITORY):  # each worker has options of its own
+            return False
         return self.status in ("FAILED_PRECONDITION", "OUT_OF_RANGE")
 
 

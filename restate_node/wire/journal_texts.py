@@ -163,6 +163,13 @@ def call_of(entry: Entry) -> does.Call | None:
     return meaning if isinstance(meaning, does.Call) else None
 
 
+def headers_of(text: EntryText) -> list[dict[str, str]]:
+    """The headers of an input or of a call, with credentials hidden."""
+    if text.call is not None:
+        return shown_headers(text.call.headers)
+    return text.content.get("Command", {}).get("Input", {}).get("headers", [])
+
+
 # ---------------------------------------------------------------- commands
 
 
@@ -207,7 +214,7 @@ def _recorded(entry: Entry) -> tuple[dict[str, Any], dict[str, Any]]:
     """The fields to show for commands that the server only records."""
     if entry.kind == MessageType.INPUT_COMMAND:
         payload, headers = service_commands.argument(entry)
-        return {}, {"headers": _headers(headers), "payload": _Octets(payload)}
+        return {}, {"headers": shown_headers(headers), "payload": _Octets(payload)}
     if entry.kind == MessageType.RUN_COMMAND:
         message = parse(pb.RunCommandMessage, entry.payload)
         return {"completion_id": message.result_completion_id}, {}
@@ -239,7 +246,7 @@ def _call(entry: Entry, short: str, call: does.Call, called: Called) -> EntryTex
         **asked,
         "span_context": _NO_SPAN,
         "parameter": _Octets(call.argument),
-        "headers": _headers(call.headers),
+        "headers": shown_headers(call.headers),
         "idempotency_key": call.idempotency_key,
         **_named(limit_key=call.limit_key),
         "completion_retention_duration": _duration(retention.outcome_ms),
@@ -252,7 +259,7 @@ def _call(entry: Entry, short: str, call: does.Call, called: Called) -> EntryTex
     return EntryText(f"Command: {short}", name, *contents, call=call)
 
 
-def _headers(headers: Iterable[Header]) -> list[dict[str, str]]:
+def shown_headers(headers: Iterable[Header]) -> list[dict[str, str]]:
     """The headers with credentials hidden: only handlers may see those."""
     shown = (
         (header.name, HIDDEN if header.name.lower() in _CREDENTIALS else header.value)

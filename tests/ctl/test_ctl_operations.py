@@ -271,6 +271,8 @@ def test_why_merges_what_the_nodes_remember(ctl: Ctl) -> None:
         reported = ctl("-s", fake.address, "why", "log", "0")
         document = json.loads(ctl("-s", fake.address, "why", "log", "0", "--json").stdout)
         unknown = ctl("-s", fake.address, "why", "partition", "9")
+        short = ctl("-s", fake.address, "why", "log", "0", "--last", "1").stdout
+    assert "The last 1 of 2 decisions" in short and "step 1000" not in short
     assert reported.code == 0
     assert reported.stdout.index("step 1000") < reported.stdout.index("step 2000")
     assert "It stays: no better placement exists" in reported.stdout

@@ -11,11 +11,12 @@ import grpc
 import pytest
 
 from restate_node.ctl.output.snapshot_rows import problems_by_reason
+from restate_node.roles.worker.snapshots.control_plane import NO_REPOSITORY
 from restate_node.types.ids import PartitionId
 from restate_node.wire.pb import operator_pb2 as messages
 from restate_node.wire.pb.cluster_ctrl_pb2 import CreatePartitionSnapshotResponse
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
-from tests.ctl.ctl_fake_node import Refusal
+from tests.ctl.ctl_fake_node import Refusal, members
 from tests.ctl.ctl_operable import Ctl, Ended, Operable, ctl
 
 assert ctl  # a fixture
@@ -65,6 +66,20 @@ class Repository:
             self.silence.wait(30)
         verdict = snapshot(request.snapshot_id, 20, self.bad.get(request.snapshot_id))
         yield messages.VerifySnapshotResponse(verdict=verdict)
+
+
+def test_a_worker_without_a_repository_is_passed_over(ctl: Ctl) -> None:
+    """Goal: the list comes from a worker that has one. How: the asked node has none."""
+
+    def refuse(_: Any) -> Any:
+        raise Refusal(grpc.StatusCode.FAILED_PRECONDITION, NO_REPOSITORY)
+
+    asked = Operable()
+    asked.node.on(OperatorSvc.ListSnapshots, refuse)
+    with Repository().fake as other, asked:
+        asked.knows(members(5, asked.address, other.address))
+        ended = ctl("--address", asked.address, "snapshots", "list", "0")
+    assert ended.code == 0 and NEW in ended.stdout, ended
 
 
 def test_snapshots_are_listed(ctl: Ctl) -> None:

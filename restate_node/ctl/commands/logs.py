@@ -1,16 +1,17 @@
-"""`restatectl logs`: the chains of the logs, and where they end."""
+"""`restatectl logs`: the chains of the logs, where they end, and their records."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated
 
 import typer
 
-from restate_node.ctl.arguments import Ranges, RangesOrAll
-from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.errors import CtlError
+from restate_node.ctl.arguments import LSN_MAX, OneLog, Ranges, RangesOrAll
+from restate_node.ctl.client.log_pages import followed, pages, tail_of
+from restate_node.ctl.command import Session, command, emit, noun
+from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.id_ranges import checked_ids, known_ids, unknown_text
 from restate_node.ctl.output.chain_rows import (
     LOGS,
@@ -20,7 +21,7 @@ from restate_node.ctl.output.chain_rows import (
     provider_lines,
 )
 from restate_node.ctl.output.columns import Column, Columns, Reply, via
-from restate_node.ctl.output.render import Block, Cell, Json, Report, Style
+from restate_node.ctl.output.render import PRINTED, Block, Cell, Json, Report, Style
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import LogId
 from restate_node.types.log.chains import Logs, Segment
@@ -32,11 +33,20 @@ from restate_node.wire.pb.cluster_ctrl_pb2 import (
     TailState,
 )
 from restate_node.wire.pb.methods import ClusterCtrlSvc
+from restate_node.wire.pb.operator_pb2 import ReadLogResponse
 
 SEGMENTS_SHOWN_DEFAULT = 25
 FIND_TAIL_TIMEOUT_MS = 10_000
 
-app = noun("The logs: chains of segments, and where they end.")
+# These prefixes were unique before there were `read` and `tail`.
+app = noun(
+    "The logs: chains of segments, where they end, and their records.",
+    {"r": "reconfigure", "re": "reconfigure", "t": "trim"},
+)
+
+Payloads = Annotated[
+    bool, typer.Option("--payloads", help="Also show payloads, values of state, and headers.")
+]
 
 
 _state = via("found.tail_state", TailState.Name)
@@ -121,6 +131,94 @@ async def find_tails(session: Session, ranges: Ranges) -> Report:
 
     found = dict(zip(known, await session.cluster.each(known, ask), strict=True))
     return tails_report(ids, found, unknown_text("log", ids, logs.chains))
+
+
+@command(app, "read")
+async def read_log(
+    session: Session,
+    log: OneLog,
+    first: Annotated[
+        int, typer.Option("--from", min=0, max=LSN_MAX, metavar="LSN", help="The first record.")
+    ] = 1,
+    last: Annotated[
+        int | None,
+        typer.Option(
+            "--to", min=1, max=LSN_MAX, metavar="LSN", help="The last record. Default: the newest."
+        ),
+    ] = None,
+    payloads: Payloads = False,
+) -> Report:
+    """Show the records of a log, decoded, one on each line.
+
+    Of a payload, a line shows only the size, or with --payloads the start. JSON has all of it.
+
+    Examples:
+      restatectl logs read 0 --from 61 --to 80
+      restatectl logs read 0 --json --payloads
+
+    JSON:
+      {"log", "records": [{"lsn", "at", "type", "format", "partition_key", "writer", "command",
+       "bytes"}]}; the type trim-gap has "last_lsn", and unreadable has "reason"
+    """
+    if last is not None and last < first:
+        raise UsageError(f"--to {last} is below --from {first}")
+    known_ids("log", [log], (await session.cluster.logs()).chains)
+    tail = await _print(session, log, pages(session.cluster, log, first, last or LSN_MAX), payloads)
+    if tail is not None and tail <= (last or first):
+        end = f"ends at LSN {tail - 1}" if tail > 1 else "is empty"
+        emit(f"Log {log} {end}.\n", to_stderr=True)
+    return PRINTED
+
+
+@command(app, "tail")
+async def tail_log(
+    session: Session,
+    log: OneLog,
+    last: Annotated[
+        int, typer.Option("--last", "-n", min=0, help="Begin with the last N records.")
+    ] = 10,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Go on with new records, until Ctrl-C.")
+    ] = False,
+    payloads: Payloads = False,
+) -> Report:
+    """Show the newest records of a log, as `logs read` does.
+
+    Example:
+      restatectl logs tail 0 --follow
+
+    JSON:
+      as `logs read`; with --follow, each record is a document on a line of its own
+    """
+    cluster = session.cluster
+    known_ids("log", [log], (await cluster.logs()).chains)
+    tail = await tail_of(cluster, log)
+    first = max(1, tail - last)
+    found = followed(cluster, log, first) if follow else pages(cluster, log, first, tail - 1)
+    await _print(session, log, found, payloads, is_endless=follow)
+    return PRINTED
+
+
+async def _print(
+    session: Session,
+    log: int,
+    found: AsyncIterator[ReadLogResponse],
+    payloads: bool,
+    *,
+    is_endless: bool = False,
+) -> int | None:
+    """Returns the tail, if a node has found it."""
+    # Only these two commands need the decoders of all records.
+    from restate_node.ctl.output.record_rows import RecordDocuments
+    from restate_node.ctl.output.record_stream import RecordStream
+
+    documents, tail = RecordDocuments(payloads), None
+    form = ("json lines" if is_endless else "document") if session.settings.json else "text"
+    with RecordStream(log, form, session.times.format) as stream:
+        async for page in found:
+            stream.print(one for stretch in page.stretches for one in documents.of(stretch))
+            tail = page.tail_lsn if page.HasField("tail_lsn") else tail
+    return tail
 
 
 # ---------------------------------------------------------------- list

@@ -11,7 +11,7 @@ import typer
 
 from restate_node.ctl.arguments import DraftVersion, Pretty
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.output.columns import ABSENT, Column, Columns, via
+from restate_node.ctl.output.columns import ABSENT, Column, Columns, precisely, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style, draft_report
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import Version
@@ -166,11 +166,11 @@ PROCESSORS = Columns[Processor](
     Column("SCHEMA", "schema_version", f"{_APPLIED}_schema_version.value", "v{}", True),
     Column("RULE-BOOK", "rule_book_version", f"{_APPLIED}_rule_book_version.value", "v{}", True),
     Column("FEATURES", "features", lambda row: list(row.status.enabled_features), _features, True),
-    Column("UPDATED", "updated_at", "status.updated_at"),
+    Column("UPDATED", "updated_at", via("status.updated_at", precisely)),
 )
 DEAD = Columns[DeadNode](
     Column("NODE", "node", lambda row: f"N{row.node}", lambda node: Cell(node, Style.BAD)),
-    Column("LAST-SEEN", "last_seen", "state.last_seen_alive"),
+    Column("LAST-SEEN", "last_seen", via("state.last_seen_alive", precisely)),
 )
 
 

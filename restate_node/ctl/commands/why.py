@@ -21,7 +21,9 @@ from restate_node.ctl.id_ranges import known_ids
 from restate_node.ctl.output.columns import Column, Columns, Moment, successes, via
 from restate_node.ctl.output.plan_rows import CHANGES, Plan
 from restate_node.ctl.output.render import Json, Report
+from restate_node.ctl.output.standing_lines import STANDINGS, WAITS, explanation, waits_text
 from restate_node.ctl.output.times import TimeStyle
+from restate_node.runtime.terminal import visible
 from restate_node.types.ids import plain_text
 from restate_node.types.nodes import Role
 from restate_node.types.textual_ids import InvocationId
@@ -33,14 +35,18 @@ from restate_node.wire.pb.operator_pb2 import (
     PlanConfigurationRequest,
 )
 
-EVENTS_SHOWN_DEFAULT = 20
+EVENTS_SHOWN_DEFAULT = 3
+EVENTS_IN_JSON_DEFAULT = 20
 NO_SERVICE = "the nodes of this cluster do not keep their decisions: they are no restate-node"
 
 Kind = Literal["log", "partition"]
 
 app = noun("Why a log or a partition is where it is, and what an invocation waits for.")
 
-Last = Annotated[int, typer.Option("--last", min=1, help="Show the last N decisions.")]
+Last = Annotated[
+    int | None,
+    typer.Option("--last", min=1, help="Show the last N decisions. Default: 3, or 20 in JSON."),
+]
 
 EVENTS = Columns[Event](
     Column("", "at", via("at_ms", Moment)),
@@ -53,7 +59,7 @@ EVENTS = Columns[Event](
 
 
 @command(app, "log", EVENTS)
-async def why_log(session: Session, log: OneLog, last: Last = EVENTS_SHOWN_DEFAULT) -> Report:
+async def why_log(session: Session, log: OneLog, last: Last = None) -> Report:
     """Explain why a log has its nodeset, replication and sequencer.
 
     Example:
@@ -69,9 +75,7 @@ async def why_log(session: Session, log: OneLog, last: Last = EVENTS_SHOWN_DEFAU
 
 
 @command(app, "partition")
-async def why_partition(
-    session: Session, partition: OnePartition, last: Last = EVENTS_SHOWN_DEFAULT
-) -> Report:
+async def why_partition(session: Session, partition: OnePartition, last: Last = None) -> Report:
     """Explain why a partition has its replicas and its leader.
 
     Example:
@@ -85,17 +89,21 @@ async def why_partition(
     return await _why(session, "partition", partition, last)
 
 
-@command(app, "invocation")
+@command(app, "invocation", STANDINGS, WAITS)
 async def why_invocation(
     session: Session, invocation: Annotated[str, typer.Argument(metavar="INVOCATION_ID")]
 ) -> Report:
-    """Explain what an invocation waits for: a limit, the key of its object, or a time.
+    """Explain what an invocation waits for, and why its attempts fail.
+
+    It may wait for a limit, a key, a call, a timer, a promise or a signal. The answer follows
+    other invocations to the cause, with a line for each.
 
     Example:
       restatectl why invocation inv_1dKVwq1esFMP0Z3g5RNbe9aswouFDRIBOm
 
     JSON:
-      {"id", "queue", "stage", "status", "waits_for"}
+      {"id", "queue", "stage", "status", "waits_for", "is_deadlock",
+       "chain": [{{columns}}]}; each of "waits" is {{columns}}
     """
     try:
         InvocationId.parse(invocation)
@@ -105,20 +113,28 @@ async def why_invocation(
     found = await session.cluster.try_each(OperatorSvc.ExplainInvocation, request, Role.ADMIN)
     if not found.stage:
         raise CtlError(f"{invocation} does not exist, or was removed after its retention")
-    standing = f"has ended: {found.status}" if found.stage == "finished" else "is running"
-    if found.waits_for:
-        standing = f"waits for {found.waits_for}"
+    waits_for = waits_text(found.chain[0], session.times) if found.chain else found.waits_for
     document: Json = {
         "id": invocation,
         "queue": found.queue or None,
         "stage": found.stage,
         "status": found.status,
-        "waits_for": found.waits_for or None,
+        "waits_for": waits_for or None,
+        "is_deadlock": found.is_deadlock,
+        "chain": STANDINGS.documents(found.chain),
     }
-    return Report(document, (f"{invocation} {standing}",))
+    if not found.chain:  # the node runs release 0.2.0
+        standing = f"has ended: {found.status}" if found.stage == "finished" else "is running"
+        standing = f"waits for {visible(waits_for)}" if waits_for else standing
+        return Report(document, (f"{invocation} {standing}",))
+    lines = explanation(found, session.times)
+    is_held = (await session.cluster.nodes_configuration()).held_since_ms is not None
+    if is_held and found.stage != "finished":
+        lines.append("The cluster is on hold: no handler runs until `restatectl release`.")
+    return Report(document, tuple(lines))
 
 
-async def _why(session: Session, kind: Kind, number: int, last: int) -> Report:
+async def _why(session: Session, kind: Kind, number: int, last: int | None) -> Report:
     """The current placement, then the last decisions, oldest first."""
     request = (
         GetEventsRequest(log_id=number) if kind == "log" else GetEventsRequest(partition_id=number)
@@ -129,14 +145,17 @@ async def _why(session: Session, kind: Kind, number: int, last: int) -> Report:
     if len(silent) == len(nodes):
         raise CtlError("; ".join(f"{node}: {reason}" for node, reason in silent))
     events = [event for answer in successes(answers).values() for event in answer.events]
-    events = sorted(events, key=lambda event: event.at_ms)[-last:]
+    last = last or (EVENTS_IN_JSON_DEFAULT if session.settings.json else EVENTS_SHOWN_DEFAULT)
+    total, events = len(events), sorted(events, key=lambda event: event.at_ms)[-last:]
     now = await _now(session, kind, number)
 
     lines = [f"{kind.capitalize()} {number}", *_now_lines(now)]
+    if total > last:
+        lines += ["", f"The last {last} of {total} decisions follow. `--last {total}` shows all."]
     for event in events:
         lines += _event_lines(event, session.times)
     if not events:
-        lines += ["", "No decision is remembered: nodes forget theirs when they restart."]
+        lines += ["", "No decision is remembered: each node keeps only its own, until it restarts."]
     lines += [f"Decisions of {node} are missing: {reason}" for node, reason in silent]
     document: Json = {
         "kind": kind,

@@ -11,7 +11,7 @@ a command has `{columns}` where its help page lists the names.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -38,6 +38,7 @@ class Moment:
     after: str = ""
     """Text around it in tables."""
     is_planned: bool = False
+    is_precise: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +91,8 @@ class Columns(Generic[Row]):
         if not isinstance(value, Moment):
             return value
         assert times is not None, f"{column.title} needs the format of moments"
-        return value.before + times.moment(value.unix_ms, is_planned=value.is_planned) + value.after
+        text = times.moment(value.unix_ms, is_planned=value.is_planned, is_precise=value.is_precise)
+        return value.before + text + value.after
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +134,11 @@ def at(row: Any, path: str) -> Any:
 def via(path: str, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """A column value that converts the attribute at `path`, for tables and for JSON."""
     return lambda row: None if (found := at(row, path)) is None else convert(found)
+
+
+def precisely(moment: Moment) -> Moment:
+    """For a column that tables show to the millisecond."""
+    return replace(moment, is_precise=True)
 
 
 def bracketed(names: Iterable[str]) -> str:

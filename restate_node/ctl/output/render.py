@@ -17,7 +17,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from restate_node.runtime.terminal import visible
 
@@ -73,6 +73,10 @@ class Report:
     exit_code: int = 0
 
 
+PRINTED: Final = Report(None, ())
+"""The report of a command that has printed its output while it ran."""
+
+
 def draft_report(document: Json, pretty: bool) -> Report:
     """A report whose text is the document, indented or on one line."""
     text = json.dumps(document, indent=2) if pretty else json.dumps(document, separators=(",", ":"))
@@ -80,8 +84,8 @@ def draft_report(document: Json, pretty: bool) -> Report:
 
 
 def render_json(document: Json) -> str:
-    """The document as indented JSON."""
-    return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
+    """The document as indented JSON. JSON itself escapes only some of what a terminal obeys."""
+    return render_lines(json.dumps(document, indent=2, ensure_ascii=False))
 
 
 def render(blocks: Sequence[Block], colour: bool = False) -> str:

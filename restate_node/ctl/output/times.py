@@ -1,6 +1,7 @@
 """Moments and durations for people.
 
-    ago        1 second and 170 ms ago · 11 minutes, 40 seconds and 995 ms ago
+    spoken     4 min ago · in 1 h 59 min · 3 days ago
+    precise    1 second and 170 ms ago      (partitions list, as in Restate's manual)
     compact    2m 1s                        (status)
     rough      2 minutes                    (nodes list --extra)
 
@@ -23,6 +24,8 @@ _UNITS_MS = (
     ("minute", 60_000),
     ("second", 1_000),
 )
+_LAST_MS = 253_402_300_799_999
+"""Python's dates end with the year 9999, and a handler may sleep beyond it."""
 _COMPACT_UNITS_S = (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1))
 
 
@@ -41,19 +44,31 @@ class TimeStyle:
     format: TimeFormat
     now_ms: int
 
-    def moment(self, unix_ms: int, *, is_planned: bool = False) -> str:
+    def moment(self, unix_ms: int, *, is_planned: bool = False, is_precise: bool = False) -> str:
         """A moment in milliseconds since 1970. Only a planned one can lie in the future: for
         others, that means that clocks differ.
         """
+        words = precise if is_precise else spoken
         match self.format:
             case TimeFormat.HUMAN if is_planned and unix_ms > self.now_ms:
-                return f"in {precise(unix_ms - self.now_ms)}"
+                return f"in {words(max(1000, unix_ms - self.now_ms))}"
             case TimeFormat.HUMAN:
-                return f"{precise(max(0, self.now_ms - unix_ms))} ago"
+                return f"{words(max(0, self.now_ms - unix_ms))} ago"
             case TimeFormat.ISO8601:
                 return iso8601(unix_ms)
             case TimeFormat.RFC2822:
                 return format_datetime(_utc(unix_ms))
+
+
+def spoken(duration_ms: int) -> str:
+    """`4 min`. Only a few hours get a second unit, because the rest matters there."""
+    minutes, seconds = divmod(duration_ms // 1000, 60)
+    hours, days = minutes // 60, minutes // 1440
+    if not hours:
+        return f"{minutes} min" if minutes else f"{seconds} s"
+    if days < 2:
+        return f"{hours} h {minutes % 60} min" if hours < 6 and minutes % 60 else f"{hours} h"
+    return f"{days} days" if days < 730 else f"{days // 365} years"
 
 
 def precise(duration_ms: int) -> str:
@@ -93,6 +108,6 @@ def iso8601(unix_ms: int) -> str:
 
 
 def _utc(unix_ms: int) -> datetime:
-    seconds, milliseconds = divmod(unix_ms, 1000)
+    seconds, milliseconds = divmod(min(unix_ms, _LAST_MS), 1000)
     moment = datetime.fromtimestamp(seconds, tz=UTC)
     return moment.replace(microsecond=milliseconds * 1000)

@@ -24,7 +24,8 @@ from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddr
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
-from restate_node.roles.admin.grpc.invocation_reasons import explain_invocation
+from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
+from restate_node.roles.admin.grpc.log_reading import LogReading
 from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
@@ -153,6 +154,9 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     rows += _serve(OperatorSvc, _operator(node))
     rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
     rows.append(StreamHandler(BackupMethods.Restore, partial(_restore, node), BACKUP_TIMEOUT_MS))
+    rows += _late(
+        OperatorSvc, LogReading, lambda: LogReading(_running(node).log.bifrost, node.cache)
+    )
     if node.has_role(Role.WORKER):
         rows += _late(BackupMethods, BackupSvc, lambda: _backup(node))
         rows += _late(OperatorSvc, SnapshotsSvc, lambda: _snapshots(node))
@@ -170,8 +174,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         rows += _late(ClusterCtrlSvc, QueryService, lambda: _admin(node).query_service)
         rows += _late(OperatorSvc, RetirementService, lambda: _admin(node).retirements)
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
-        explain = partial(_call, explain_invocation, lambda: _running(node).calls)
-        rows.append(UnaryHandler(OperatorSvc.ExplainInvocation, explain))
+        rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
     return rows
 
 
@@ -324,6 +327,10 @@ def _integrity(node: Node) -> IntegritySvc:
     worker = _running(node).worker
     assert worker is not None, "only a worker serves this"
     return IntegritySvc(worker.partitions.processor, node.tasks)
+
+
+def _reasons(node: Node) -> InvocationReasons:
+    return InvocationReasons(_running(node).calls, node.cache.schema)
 
 
 def _schedules(node: Node) -> ScheduleService:

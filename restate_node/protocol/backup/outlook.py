@@ -7,7 +7,8 @@ from typing import Final
 from restate_node.protocol.partition.invocation_table import read_invocation, running
 from restate_node.protocol.partition.outbox_table import OUTBOX
 from restate_node.protocol.partition.tables import KIND_BYTES, TableReader, rows_between, rows_of
-from restate_node.protocol.partition.timer_table import TIMER, TimerKind, read_timer
+from restate_node.protocol.partition.timer_table import TIMER, read_timer
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.backups import Outlook
 from restate_node.types.steps import WEIGHT_PER_STEP, Steps
 

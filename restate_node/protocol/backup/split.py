@@ -36,11 +36,11 @@ from restate_node.protocol.partition import (
 from restate_node.protocol.partition.flow import rule_table, tree
 from restate_node.protocol.partition.flow.scheduler import ROOT_ID
 from restate_node.protocol.partition.tables import KIND_BYTES, CorruptTable, Mutation, TableReader
-from restate_node.protocol.partition.timer_table import TimerKind
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
 from restate_node.types.execution.schedules import SCHEDULES_KEY
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.partitions import KeyRange, Partition, PartitionTable
 from restate_node.types.steps import Steps

@@ -56,6 +56,8 @@ class AddLog:
 
     log: LogId
     params: SegmentParams
+    created_at: int | None = None
+    """A hybrid timestamp, only for operators."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,7 @@ class ExtendLog:
     expected: SegmentIndex
     base_lsn: Lsn
     params: SegmentParams
+    created_at: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +199,7 @@ def next_index(chain: Chain | None) -> SegmentIndex:
 def _add(chain: Chain | None, edit: AddLog) -> EditOutcome:
     if chain is not None:
         return Unchanged(chain)
-    return Edited(Chain((_segment(edit.log, OLDEST_LSN, SegmentIndex(0), edit.params),)))
+    return Edited(Chain((_segment(edit, OLDEST_LSN, SegmentIndex(0)),)))
 
 
 def _extend(chain: Chain, edit: ExtendLog) -> EditOutcome:
@@ -208,7 +211,7 @@ def _extend(chain: Chain, edit: ExtendLog) -> EditOutcome:
     must_replace = isinstance(tail, SealMarker)
     if edit.base_lsn < tail.base_lsn or (must_replace and edit.base_lsn != tail.base_lsn):
         return BaseMismatch(tail)
-    segment = _segment(edit.log, edit.base_lsn, next_index(chain), edit.params)
+    segment = _segment(edit, edit.base_lsn, next_index(chain))
     return Edited(_ending_in(chain, segment))
 
 
@@ -258,11 +261,11 @@ def _ending_in(chain: Chain, segment: Segment) -> Chain:
     return Chain((*kept, segment))
 
 
-def _segment(log: LogId, base: Lsn, index: SegmentIndex, params: SegmentParams) -> Segment:
-    match params:
+def _segment(edit: AddLog | ExtendLog, base: Lsn, index: SegmentIndex) -> Segment:
+    match params := edit.params:
         case ReplicatedParams():
-            expected = loglet_id(log, index)
+            expected = loglet_id(edit.log, index)
             assert params.loglet_id == expected, f"loglet {params.loglet_id} is not {expected}"
-            return ReplicatedSegment(base, index, params)
+            return ReplicatedSegment(base, index, params, edit.created_at)
         case MemoryParams():
-            return InMemorySegment(base, index, params.loglet_id, params.kind)
+            return InMemorySegment(base, index, params.loglet_id, params.kind, edit.created_at)

@@ -46,7 +46,7 @@ from restate_node.protocol.partition.queue_table import (
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.tables import StateOwner, TableReader
-from restate_node.protocol.partition.timer_table import Timer, TimerKind
+from restate_node.protocol.partition.timer_table import Timer
 from restate_node.types.execution.invocations import (
     Caller,
     Failure,
@@ -57,6 +57,7 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import Entry, MessageType, NotificationId, is_repeatable
 from restate_node.types.execution.targets import TargetKind
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import BackingOff, Respond
 
 ANSWER_KEPT_MS = 60_000

@@ -24,11 +24,12 @@ from restate_node.protocol.partition.journal_table import ENTRY
 from restate_node.protocol.partition.outbox_table import OUTBOX
 from restate_node.protocol.partition.promise_table import PROMISE
 from restate_node.protocol.partition.tables import STATE, CorruptTable, Mutation, TableReader
-from restate_node.protocol.partition.timer_table import Timer, TimerKind, without_timer
+from restate_node.protocol.partition.timer_table import Timer, without_timer
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.ids import PartitionId
 
 VALUE: Final = b"lv"

@@ -358,6 +358,12 @@ class OperatorSvc:
         operator_pb2.ExplainInvocationRequest,
         operator_pb2.ExplainInvocationResponse,
     )
+    ReadLog: Final = UnaryMethod(
+        "restate_node.operator.OperatorSvc",
+        "ReadLog",
+        operator_pb2.ReadLogRequest,
+        operator_pb2.ReadLogResponse,
+    )
     ListSnapshots: Final = UnaryMethod(
         "restate_node.operator.OperatorSvc",
         "ListSnapshots",

@@ -325,13 +325,99 @@ class ExplainInvocationRequest(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class ExplainInvocationResponse(_message.Message):
-    __slots__ = ("queue", "stage", "status", "waits_for")
+    __slots__ = ("queue", "stage", "status", "waits_for", "chain", "is_deadlock", "is_incomplete")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STAGE_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    CHAIN_FIELD_NUMBER: _ClassVar[int]
+    IS_DEADLOCK_FIELD_NUMBER: _ClassVar[int]
+    IS_INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
     queue: str
     stage: str
     status: str
     waits_for: str
-    def __init__(self, queue: _Optional[str] = ..., stage: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ...) -> None: ...
+    chain: _containers.RepeatedCompositeFieldContainer[Standing]
+    is_deadlock: bool
+    is_incomplete: bool
+    def __init__(self, queue: _Optional[str] = ..., stage: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ..., chain: _Optional[_Iterable[_Union[Standing, _Mapping]]] = ..., is_deadlock: _Optional[bool] = ..., is_incomplete: _Optional[bool] = ...) -> None: ...
+
+class Standing(_message.Message):
+    __slots__ = ("id", "target", "status", "waits_for", "waits", "waits_total", "attempts", "failure", "failed_step", "next_attempt_at_ms", "starts_at_ms", "ended_at_ms", "is_cancelled", "newer_deployment", "operation", "operator")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_TOTAL_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    FAILED_STEP_FIELD_NUMBER: _ClassVar[int]
+    NEXT_ATTEMPT_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    STARTS_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    NEWER_DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    OPERATOR_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    target: str
+    status: str
+    waits_for: str
+    waits: _containers.RepeatedCompositeFieldContainer[Wait]
+    waits_total: int
+    attempts: int
+    failure: str
+    failed_step: str
+    next_attempt_at_ms: int
+    starts_at_ms: int
+    ended_at_ms: int
+    is_cancelled: bool
+    newer_deployment: str
+    operation: str
+    operator: str
+    def __init__(self, id: _Optional[str] = ..., target: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., waits_total: _Optional[int] = ..., attempts: _Optional[int] = ..., failure: _Optional[str] = ..., failed_step: _Optional[str] = ..., next_attempt_at_ms: _Optional[int] = ..., starts_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., is_cancelled: _Optional[bool] = ..., newer_deployment: _Optional[str] = ..., operation: _Optional[str] = ..., operator: _Optional[str] = ...) -> None: ...
+
+class Wait(_message.Message):
+    __slots__ = ("kind", "name", "invocation", "due_at_ms")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    INVOCATION_FIELD_NUMBER: _ClassVar[int]
+    DUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    name: str
+    invocation: str
+    due_at_ms: int
+    def __init__(self, kind: _Optional[str] = ..., name: _Optional[str] = ..., invocation: _Optional[str] = ..., due_at_ms: _Optional[int] = ...) -> None: ...
+
+class ReadLogRequest(_message.Message):
+    __slots__ = ("log_id", "from_lsn", "to_lsn")
+    LOG_ID_FIELD_NUMBER: _ClassVar[int]
+    FROM_LSN_FIELD_NUMBER: _ClassVar[int]
+    TO_LSN_FIELD_NUMBER: _ClassVar[int]
+    log_id: int
+    from_lsn: int
+    to_lsn: int
+    def __init__(self, log_id: _Optional[int] = ..., from_lsn: _Optional[int] = ..., to_lsn: _Optional[int] = ...) -> None: ...
+
+class ReadLogResponse(_message.Message):
+    __slots__ = ("stretches", "tail_lsn")
+    STRETCHES_FIELD_NUMBER: _ClassVar[int]
+    TAIL_LSN_FIELD_NUMBER: _ClassVar[int]
+    stretches: _containers.RepeatedCompositeFieldContainer[LogStretch]
+    tail_lsn: int
+    def __init__(self, stretches: _Optional[_Iterable[_Union[LogStretch, _Mapping]]] = ..., tail_lsn: _Optional[int] = ...) -> None: ...
+
+class LogStretch(_message.Message):
+    __slots__ = ("first_lsn", "last_lsn", "body", "is_trimmed", "omitted_bytes")
+    FIRST_LSN_FIELD_NUMBER: _ClassVar[int]
+    LAST_LSN_FIELD_NUMBER: _ClassVar[int]
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    first_lsn: int
+    last_lsn: int
+    body: bytes
+    is_trimmed: bool
+    omitted_bytes: int
+    def __init__(self, first_lsn: _Optional[int] = ..., last_lsn: _Optional[int] = ..., body: _Optional[bytes] = ..., is_trimmed: _Optional[bool] = ..., omitted_bytes: _Optional[int] = ...) -> None: ...

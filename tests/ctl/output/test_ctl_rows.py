@@ -199,8 +199,8 @@ def test_a_sealed_segment_says_when_and_why() -> None:
     marker = SealMarker(Lsn(5), SegmentIndex(0), NOW_MS - 2_000, {"reason": "x"})
     some = logs_of(8, {0: Chain((first, marker))})
     lines = text_of(logs.describe_report(some, [LogId(0)], logs.Window(), TIMES, overview=False))
-    assert lines[-4].endswith("[N1, N2, N3]  5 seconds ago")
-    assert lines[-3].endswith("Sealed 2 seconds ago reason=x")
+    assert lines[-4].endswith("[N1, N2, N3]  5 s ago")
+    assert lines[-3].endswith("Sealed 2 s ago reason=x")
     assert not any("▶" in line for line in lines)
 
 

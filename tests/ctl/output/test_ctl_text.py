@@ -175,7 +175,7 @@ def test_short_durations() -> None:
 @pytest.mark.parametrize(
     ("form", "text"),
     [
-        (TimeFormat.HUMAN, "1 second and 64 ms ago"),
+        (TimeFormat.HUMAN, "1 s ago"),
         (TimeFormat.ISO8601, "2026-11-23T06:39:55.684+00:00"),
         (TimeFormat.RFC2822, "Mon, 23 Nov 2026 06:39:55 +0000"),
     ],
@@ -184,8 +184,27 @@ def test_moments_follow_the_time_format(form: TimeFormat, text: str) -> None:
     """Goal: --time-format. How: one moment in each format; the future counts as now."""
     moment_ms = 1_795_415_995_684
     assert TimeStyle(form, moment_ms + 1_064).moment(moment_ms) == text
-    assert TimeStyle(TimeFormat.HUMAN, 0).moment(5) == "0 ms ago"
-    assert TimeStyle(TimeFormat.HUMAN, 0).moment(5, is_planned=True) == "in 5 ms"
+    assert TimeStyle(TimeFormat.HUMAN, 0).moment(5) == "0 s ago"
+    assert TimeStyle(TimeFormat.HUMAN, 0).moment(5, is_planned=True) == "in 1 s"
+    assert TimeStyle(TimeFormat.HUMAN, 1_064).moment(0, is_precise=True) == "1 second and 64 ms ago"
+    assert TimeStyle(form, 0).moment(2**64, is_planned=True), "beyond Python's dates"
+
+
+@pytest.mark.parametrize(
+    ("duration_s", "text"),
+    [
+        (59, "59 s"),
+        (240, "4 min"),
+        (3600, "1 h"),
+        (7199, "1 h 59 min"),
+        (43_744, "12 h"),
+        (3 * 86_400, "3 days"),
+        (800 * 86_400, "2 years"),
+    ],
+)
+def test_times_read_as_people_say_them(duration_s: int, text: str) -> None:
+    """Goal: no milliseconds, and no more units than matter. How: a table."""
+    assert TimeStyle(TimeFormat.HUMAN, duration_s * 1000 + 245).moment(0) == f"{text} ago"
 
 
 def test_inner_options_win_and_environment_is_last() -> None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from restate_node.protocol.partition.commands.schedules import QUEUED_MAX
 from restate_node.protocol.partition.schedule_table import read_schedule
-from restate_node.protocol.partition.timer_table import Timer, TimerKind
+from restate_node.protocol.partition.timer_table import Timer
 from restate_node.protocol.schedules.runs import id_of
 from restate_node.types import wal
 from restate_node.types.data_format import Format
@@ -28,6 +28,7 @@ from restate_node.types.execution.schedules import (
     Update,
 )
 from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.execution.timers import TimerKind
 from restate_node.wire.wal import decode_record, encode_record
 from tests.protocol.partition.ledger import Ledger
 

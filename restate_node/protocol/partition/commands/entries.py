@@ -20,10 +20,11 @@ from restate_node.protocol.partition.commands.promises import (
 from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.timer_table import Timer, TimerKind
+from restate_node.protocol.partition.timer_table import Timer
 from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Callee
 
 Performed: TypeAlias = tuple[InvocationRecord, list[Entry]]

@@ -22,11 +22,12 @@ from restate_node.protocol.partition.lifecycle import enqueue, forget, tell, upd
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.stages import Phase, Stage
-from restate_node.protocol.partition.timer_table import Timer, TimerKind
+from restate_node.protocol.partition.timer_table import Timer
 from restate_node.types.execution.invocations import WORKFLOW_ALREADY_INVOKED, Invocation, Outcome
 from restate_node.types.execution.journal import MessageType, is_command, is_notification
 from restate_node.types.execution.journal_commands import Output
 from restate_node.types.execution.targets import TargetKind
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Invoke, Pinned
 
 

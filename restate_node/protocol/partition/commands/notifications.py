@@ -26,14 +26,10 @@ from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.outbox_table import numbers_to, write_message
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import SCAN_ROWS_MAX
-from restate_node.protocol.partition.timer_table import (
-    Timer,
-    TimerKind,
-    read_timer,
-    without_timer,
-)
+from restate_node.protocol.partition.timer_table import Timer, read_timer, without_timer
 from restate_node.types.execution.invocations import NOT_FOUND
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
     AttachTo,

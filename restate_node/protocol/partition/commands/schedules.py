@@ -24,7 +24,7 @@ from restate_node.protocol.partition.schedule_table import (
     schedule_at,
     write_schedule,
 )
-from restate_node.protocol.partition.timer_table import Timer, TimerKind, read_timer, without_timer
+from restate_node.protocol.partition.timer_table import Timer, read_timer, without_timer
 from restate_node.protocol.schedules.runs import id_of, invocation_of, seed_of
 from restate_node.types import wal
 from restate_node.types.execution.invocations import partition_key_of_id
@@ -42,6 +42,7 @@ from restate_node.types.execution.schedules import (
     ScheduleRecord,
     Update,
 )
+from restate_node.types.execution.timers import TimerKind
 
 QUEUED_MAX: Final = 100
 """A schedule with a full queue has no timer. It misses moments, as if the cluster were down."""

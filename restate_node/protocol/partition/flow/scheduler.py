@@ -41,7 +41,7 @@ from restate_node.protocol.partition.flow.tree import (
 )
 from restate_node.protocol.partition.stages import Phase
 from restate_node.protocol.partition.tables import Mutation, rows_between, successor
-from restate_node.protocol.partition.timer_table import Timer, TimerKind, without_timer, write_timer
+from restate_node.protocol.partition.timer_table import Timer, without_timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
@@ -51,6 +51,7 @@ from restate_node.types.execution.invocations import (
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.scopes import levels_of
 from restate_node.types.execution.targets import Target
+from restate_node.types.execution.timers import TimerKind
 
 STEPS_MAX: Final = 32
 """The most starts, and reviews of counters, in one record. All replicas MUST use the same value."""

@@ -1,32 +1,160 @@
-"""The method behind `restatectl why invocation`. It reads one row, and needs no SQL engine."""
+"""The method behind `restatectl why invocation`. It follows what an invocation waits for, to the
+cause: the holder of its key, or a callee, and what that waits for.
+
+It reads rows at the leaders, and needs no SQL engine.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+import asyncio
+import re
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Any, Final
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.roles.admin.grpc.invocation_waits import JOURNAL_COLUMNS, OpenSteps, Row
+from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
-from restate_node.types.introspection import SYS_VQUEUES
+from restate_node.types.execution.schema import Schema
+from restate_node.types.introspection import SYS_INVOCATION, SYS_JOURNAL, SYS_VQUEUES, SqlTable
 from restate_node.types.messages.grpc_status import StatusCode, as_status
 from restate_node.types.messages.invocations import ReadRows, Rows
-from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest, ExplainInvocationResponse
+from restate_node.wire.pb.operator_pb2 import (
+    ExplainInvocationRequest,
+    ExplainInvocationResponse,
+    Standing,
+)
 
-_COLUMNS: Final = ("id", "stage", "status", "waits_for")
+CHAIN_MAX: Final = 8
+WAITS_MAX: Final = 20
+ENTRIES_MAX: Final = 50_000
+"""Of a longer journal, the answer names no step."""
+FAILURE_CHARACTERS_MAX: Final = 4096
+FOLLOWING_S_MAX: Final = 5.0
+"""For all invocations after the first: their partitions may have no leader."""
+
+_QUEUE_COLUMNS: Final = ("id", "stage", "status", "waits_for")
+_HOLDER: Final = re.compile(r"object `.*`: (inv_\w+) holds it", re.DOTALL)
+_FUTURES: Final = ("suspended_waiting_future_json", "last_awaiting_on_future_json")
 
 
-async def explain_invocation(
-    calls: PartitionCalls, request: ExplainInvocationRequest
-) -> ExplainInvocationResponse:
-    """Ask the leader of the invocation's partition. Raises GrpcError."""
-    with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
-        invocation = parse_id_text(request.id)
-    with as_status(StatusCode.UNAVAILABLE, Unanswered):
-        page = await calls.call(
-            partition_key_of_id(invocation),
-            lambda at: ReadRows(at, SYS_VQUEUES.name, invocation=invocation, columns=_COLUMNS),
-            Rows,
+class InvocationReasons:
+    """The handler; errors are GrpcErrors."""
+
+    def __init__(self, calls: PartitionCalls, schema: Watch[Schema]) -> None:
+        self._calls = calls
+        self._schema = schema
+
+    async def explain_invocation(
+        self, request: ExplainInvocationRequest
+    ) -> ExplainInvocationResponse:
+        with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
+            parse_id_text(request.id)
+        with as_status(StatusCode.UNAVAILABLE, Unanswered):
+            queued = await self._row(SYS_VQUEUES, request.id, _QUEUE_COLUMNS)
+            first = await self._standing(request.id, queued) if queued else None
+        if not queued or not first:
+            return ExplainInvocationResponse()
+        answer = ExplainInvocationResponse(
+            queue=queued["id"],
+            stage=queued["stage"],
+            status=queued["status"],
+            waits_for=queued["waits_for"],
+            chain=[first],
+            is_incomplete=True,
         )
-    if not page.rows:
-        return ExplainInvocationResponse()
-    queue, stage, status, waits_for = page.rows[0]
-    return ExplainInvocationResponse(queue=queue, stage=stage, status=status, waits_for=waits_for)
+        with suppress(Unanswered, TimeoutError):
+            async with asyncio.timeout(FOLLOWING_S_MAX):
+                await self._follow(answer)
+        return answer
+
+    async def _follow(self, answer: ExplainInvocationResponse) -> None:
+        while blocker := await self._blocker(answer.chain[-1]):
+            if any(known.id == blocker for known in answer.chain):
+                # With another wait, such as a timer, an invocation may yet continue.
+                answer.is_deadlock = all(known.waits_total <= 1 for known in answer.chain)
+                break
+            if len(answer.chain) >= CHAIN_MAX:
+                return
+            queued = await self._row(SYS_VQUEUES, blocker, _QUEUE_COLUMNS)
+            standing = await self._standing(blocker, queued) if queued else None
+            if standing is None:
+                break
+            answer.chain.append(standing)
+        answer.is_incomplete = False
+
+    async def _blocker(self, standing: Standing) -> str | None:
+        """The holder of its key, or else a callee that fails, or else its first callee."""
+        if holder := _HOLDER.fullmatch(standing.waits_for):
+            return holder[1]
+        callees = [wait.invocation for wait in standing.waits if wait.invocation]
+        for callee in callees if len(callees) > 1 else ():
+            row = await self._row(SYS_INVOCATION, callee, ("status", "last_failure"))
+            if row and (row["last_failure"] or row["status"] == "paused"):
+                return callee
+        return next(iter(callees), None)
+
+    async def _standing(self, invocation: str, queued: Row) -> Standing | None:
+        row = await self._row(SYS_INVOCATION, invocation, SYS_INVOCATION.names)
+        if row is None:
+            return None
+        has_ended = row["status"] == "completed"
+        failure = row["completion_failure"] or row["last_failure"]
+        standing = Standing(
+            id=invocation,
+            target=row["target"],
+            status=_outcome(row, queued) if has_ended else row["status"],
+            waits_for=queued["waits_for"],
+            attempts=row["retry_count"],
+            failure=failure and failure[:FAILURE_CHARACTERS_MAX],
+            failed_step=row["last_failure_related_command_name"],
+            next_attempt_at_ms=row["next_retry_at"],
+            starts_at_ms=row["scheduled_start_at"] if row["status"] == "scheduled" else None,
+            ended_at_ms=row["completed_at"],
+            operator=row["last_operation_by"],
+            operation=row["last_operation"],
+        )
+        latest = self._schema.value.latest_deployment(row["target_service_name"])
+        if latest and not has_ended and row["pinned_deployment_id"] not in (None, latest.id):
+            standing.newer_deployment = latest.id
+        if not has_ended and 0 < row["journal_size"] <= ENTRIES_MAX:
+            await self._add_waits(standing, row)
+        return standing
+
+    async def _add_waits(self, standing: Standing, row: Row) -> None:
+        steps = OpenSteps()
+        async with aclosing(self._rows(SYS_JOURNAL, standing.id, JOURNAL_COLUMNS)) as entries:
+            async for entry in entries:
+                steps.add(entry)
+        standing.is_cancelled = steps.is_cancelled
+        if standing.status in ("running", "suspended"):
+            future_json = next(filter(None, map(row.get, _FUTURES)), None)
+            waits = steps.awaited(parse_id_text(standing.id), future_json)
+            standing.waits.extend(waits[:WAITS_MAX])
+            standing.waits_total = len(waits)
+
+    async def _row(self, table: SqlTable, invocation: str, columns: Sequence[str]) -> Row | None:
+        async with aclosing(self._rows(table, invocation, columns)) as rows:
+            return await anext(rows, None)
+
+    async def _rows(
+        self, table: SqlTable, invocation: str, columns: Sequence[str]
+    ) -> AsyncGenerator[dict[str, Any]]:
+        raw, after = parse_id_text(invocation), b""
+        while after is not None:
+            request = partial(
+                ReadRows, table=table.name, after=after, invocation=raw, columns=tuple(columns)
+            )
+            page = await self._calls.call(partition_key_of_id(raw), request, Rows)
+            for values in page.rows if page.is_narrow else table.narrowed(page.rows, columns):
+                yield dict(zip(columns, values, strict=True))
+            after = page.after
+
+
+def _outcome(row: Row, queued: Row) -> str:
+    """The invocation may have ended between the reads of the two rows."""
+    if queued["stage"] == "finished":
+        return queued["status"]
+    return "succeeded" if row["completion_result"] == "success" else "failed"

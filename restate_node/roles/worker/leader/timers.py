@@ -18,13 +18,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.protocol.partition.timer_table import TimerKind, first_timers
+from restate_node.protocol.partition.timer_table import first_timers
 from restate_node.roles.worker.leader.schedules import Schedules
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import partition_key_of_id
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import FireTimer
 
 FIRST_ROWS: Final = 8
