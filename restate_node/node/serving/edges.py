@@ -153,7 +153,8 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     rows += _serve(MetadataProxySvc, MetadataProxyHandlers(node.client))
     rows += _serve(OperatorSvc, _operator(node))
     rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
-    rows.append(StreamHandler(BackupMethods.Restore, partial(_restore, node), BACKUP_TIMEOUT_MS))
+    restore = partial(_call, _restore, lambda: node)
+    rows.append(StreamHandler(BackupMethods.Restore, restore, BACKUP_TIMEOUT_MS))
     rows += _late(
         OperatorSvc, LogReading, lambda: LogReading(_running(node).log.bifrost, node.cache)
     )
