@@ -50,6 +50,11 @@ async def linger(ctx: restate.Context) -> None:
     await ctx.sleep(timedelta(minutes=30))
 
 
+@greeter.handler()
+async def tip(ctx: restate.Context, customer: str) -> None:
+    await restate.gather(ctx.service_call(linger, None), ctx.service_call(charge, customer))
+
+
 @payment.handler()
 async def charge(ctx: restate.Context, customer: str) -> str:
     async def debit() -> str:
@@ -75,6 +80,12 @@ async def checkout(ctx: restate.ObjectContext) -> str:
     await ctx.run_typed("reserve stock", lambda: "reserved")
     await ctx.sleep(timedelta(milliseconds=500))
     return await ctx.service_call(charge, ctx.key())
+
+
+@cart.handler()
+async def count(ctx: restate.ObjectContext, times: int) -> None:
+    for number in range(1, times + 1):
+        ctx.set("counted", number)
 
 
 @cart.handler()

@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.page import barcodes
-from tests.page.shop import PEAR, call, failing_checkout, send
+from tests.page.shop import PEAR, call, failing_checkout, faults, send
 from tests.page.steps import MARKUP, card, check_views, confirm, press, see, visit
 from tests.process.node_processes import NodeProcess
 
@@ -51,6 +51,22 @@ def test_a_failing_call_stands_out_and_a_kill_is_no_failure(page: Page, node: No
     press(page, "Failed")
     expect(page.locator("tbody tr")).to_contain_text(["the cart is empty"])
     expect(page.locator("tbody tr")).to_have_count(1)
+
+
+def test_of_two_calls_the_failing_one_is_named(page: Page, node: NodeProcess) -> None:
+    """Goal: the sentence does not stop at the first call, and only the second row is amber."""
+    faults["max"] = "no credit"
+    visit(page, node, f"invocations/{send(node, 'Greeter/tip', 'max')}")
+    see(page, "waits for 1 other step and Payment/charge, which has failed once")
+    expect(page.locator(".row.warn .subject")).to_have_text(["Payment/charge"])
+
+
+def test_a_long_journal_keeps_its_input_and_numbers(page: Page, node: NodeProcess) -> None:
+    """Goal: of 602 entries the last 500 are shown, each with its own number and value."""
+    visit(page, node, f"invocations/{send(node, 'Cart/ned/count', 600)}")
+    see(page, "Show earlier entries (102)")
+    expect(card(page, "Input").locator("pre")).to_have_text("600")
+    expect(page.locator(".step").first).to_have_text("102setcounted102")
 
 
 def test_the_list_has_a_time_range(page: Page, node: NodeProcess) -> None:

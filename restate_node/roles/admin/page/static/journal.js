@@ -6,6 +6,7 @@ import { deploymentOf } from "./session.js";
 
 export const ENTRIES_MAX = 500;
 const EVENTS_MAX = 50;
+const CALLEES_MAX = 100;
 const PAYLOAD_BYTES_MAX = 256 * 1024;
 const START_BYTES_MAX = 128;
 export const CANCEL_SIGNAL = 1;
@@ -37,6 +38,15 @@ export async function readHolder({ service, key, scope }) {
   return (
     await query(sql`select * from sys_invocation where id in ${ids} and ${inScope(scope)}`)
   )[0];
+}
+
+/** The invocations behind the open calls among these steps, by their ids. */
+export async function readCallees(steps) {
+  const ids = steps.filter((step) => step.isOpen && step.callee).map((step) => step.callee);
+  if (!ids.length) return new Map();
+  const rows = await query(sql`select id, status, left(last_failure, 300) as last_failure
+    from sys_invocation where id in ${ids.slice(0, CALLEES_MAX)} order by id`);
+  return new Map(rows.map((row) => [row.id, row]));
 }
 
 export const objectOf = (invocation) => ({

@@ -3,7 +3,7 @@
 import { to, toInvocation } from "./address.js";
 import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
-import { CANCEL_SIGNAL, objectOf, readHistory, readHolder } from "./journal.js";
+import { CANCEL_SIGNAL, objectOf, readCallees, readHistory, readHolder } from "./journal.js";
 import { newerDeployment } from "./session.js";
 import { badge, link, moment, notice } from "./widgets.js";
 
@@ -65,7 +65,11 @@ async function blockerOf(history) {
     const holder = waitsForKey && (await readHolder(objectOf(invocation)));
     return holder?.id !== invocation.id && holder?.id; // It may have got the key meanwhile.
   }
-  return ["running", "suspended"].includes(invocation.status) && awaited(history).steps[0]?.callee;
+  if (!["running", "suspended"].includes(invocation.status)) return null;
+  const { steps } = awaited(history);
+  const callees = steps.length > 1 ? [...(await readCallees(steps)).values()] : [];
+  const failing = callees.find(({ status, last_failure }) => last_failure || status === "paused");
+  return failing?.id ?? steps[0]?.callee;
 }
 
 /** The open steps and the signals that the handler waits for. Not all SDKs tell which. */
@@ -143,7 +147,10 @@ function clause(history, blocker) {
       return `was cancelled${byWhom(invocation, "cancel")}`;
     default:
       return (
-        waitClause(history) ?? ["is running", last_failure && [" again after a failure", error]]
+        waitClause(history, blocker) ?? [
+          "is running",
+          last_failure && [" again after a failure", error],
+        ]
       );
   }
 }
@@ -165,11 +172,13 @@ function limitClause({ waits_for }) {
   return waits_for && ["waits for ", waits_for.split("`").map(part)];
 }
 
-function waitClause(history) {
+function waitClause(history, blocker) {
   const {
-    steps: [step, ...others],
+    steps,
     signals: [signal],
   } = awaited(history);
+  const isCause = (step) => Number(!!blocker && step.callee === blocker.id);
+  const [step, ...others] = steps.toSorted((a, b) => isCause(b) - isCause(a));
   const name = signal && (signal.SignalName ? `the signal ${signal.SignalName}` : "an awakeable");
   if (step?.wakesAt)
     return [

@@ -130,7 +130,8 @@ async function findRuns(schedule) {
     found = await query(sql`select id from (select id, created_at, ${column} from sys_invocation
         where ${ofHandler} order by created_at desc limit ${limit})
       where strpos(${column}, ${`${prefix}@`}) = 1 order by created_at desc limit ${RUNS_MAX}`);
-    if (found.length >= Math.min(RUNS_MAX, schedule.started - 1)) break;
+    const earlier = found.filter(({ id }) => id !== schedule.last_run.invocation_id);
+    if (earlier.length + 1 >= Math.min(RUNS_MAX, schedule.started)) break;
   }
   return found.map(({ id }) => id);
 }

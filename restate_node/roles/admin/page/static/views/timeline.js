@@ -1,17 +1,14 @@
 // A journal on a time axis. A row opens to its data, and a call to the timeline of its callee.
 
 import { restartButton } from "../actions.js";
-import { query, sql } from "../api.js";
 import { h } from "../dom.js";
 import { duration, firstLine } from "../format.js";
-import { ENTRIES_MAX, formatOf, readHistory, readPayloads } from "../journal.js";
+import { ENTRIES_MAX, formatOf, readCallees, readHistory, readPayloads } from "../journal.js";
 import { payloadBlock, startOf } from "../payloads.js";
 import { refresh } from "../poller.js";
 import { now } from "../session.js";
 import { failureOf, invocationLink, statusBadge } from "../status.js";
 import { button, muted, pre } from "../widgets.js";
-
-const CALLEES_MAX = 100;
 
 export class Timeline {
   /** From `readHistory`; undefined before the first load. */
@@ -128,14 +125,6 @@ export class Timeline {
       ),
     ];
   }
-}
-
-async function readCallees(steps) {
-  const ids = steps.filter((step) => step.isOpen && step.callee).map((step) => step.callee);
-  if (!ids.length) return new Map();
-  const rows = await query(sql`select id, status, left(last_failure, 300) as last_failure
-    from sys_invocation where id in ${ids.slice(0, CALLEES_MAX)}`);
-  return new Map(rows.map((row) => [row.id, row]));
 }
 
 const endOf = (invocation) => Date.parse(invocation.completed_at) || now();
