@@ -133,6 +133,7 @@ class LogReader:
                             return delivered
                     case AwaitTail():
                         await self._await_tail(cursor, step)
+                        self._failures = 0  # or each change of an idle log's segment would add up
                     case Gap():
                         return [step]
                     case AwaitChain():

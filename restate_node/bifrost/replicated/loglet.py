@@ -180,7 +180,12 @@ class ReplicatedLoglet:
         self._prefer_own = False
         await self._hear_sequencer()
         if self._remote_tail.value.offset < offset:
-            raise LogletUnavailable(f"N{node} answered early for loglet {loglet_text(self.id)}")
+            cause = (
+                "is sealed, and has no next segment yet"
+                if header.sealed
+                else "has too many readers"
+            )
+            raise LogletUnavailable(f"loglet {loglet_text(self.id)} on N{node} {cause}")
 
     async def _ask_sequencer(self) -> LogletTail | None:
         """The tail from the live sequencer. None if it is dead or does not answer."""
