@@ -139,7 +139,7 @@ async def _wait_for_replicas(link: Link, summary: RestoreSummary) -> None:
                     f"the replicas are not complete: {failure}; start it, and {RUN_AGAIN}"
                 ) from None
         done = summary.partitions - len(waiting)
-        steps.show(f"starting {wanted.copies} replicas of each partition", done, summary.partitions)
+        steps.show("starting the replicas", done, summary.partitions)
         await asyncio.sleep(LOOK_S if waiting else 0)
     steps.end("done")
 

@@ -76,12 +76,9 @@ class Uploader:
 
     async def keep_uploading(self) -> None:
         """Until cancelled."""
-        clock, interval_s = (
-            self._context.worker.clock,
-            self._context.options.upload_interval_ms / 1000,
-        )
+        clock = self._context.worker.clock
         while True:
-            due_s = clock.monotonic() + interval_s
+            due_s = clock.monotonic() + self._context.options.upload_interval_ms / 1000
             await self.upload()
             await asyncio.sleep(max(0.0, due_s - clock.monotonic()))
 
@@ -100,17 +97,14 @@ class Uploader:
 
     async def _upload(self) -> tuple[Increment, str | None]:
         clock, interval_ms = self._context.worker.clock, self._context.options.upload_interval_ms
-        has_paused = (
-            clock.monotonic() - self._written_at_s
-        ) * 1000 > interval_ms + SILENT_MS_MIN / 2
+        silent_ms = (clock.monotonic() - self._written_at_s) * 1000
+        has_paused = silent_ms > interval_ms + SILENT_MS_MIN / 2
         if clock.monotonic() >= self._reread_at_s or has_paused:
             self._catalog.set(await read_catalog(self._context.archive, await self._claim()))
             self._reread_at_s = clock.monotonic() + REREAD_S
         while True:
-            catalog, round_ = (
-                self._known,
-                Round(self._context, *self._versions, self._known.next_number),
-            )
+            catalog = self._known
+            round_ = Round(self._context, *self._versions, catalog.next_number)
             increment = await round_.write(catalog.head, renews_metadata=self._renews_metadata)
             self._catalog.set(catalog.with_increment(increment))
             self._written_at_s, self._renews_metadata = clock.monotonic(), False
