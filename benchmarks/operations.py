@@ -1,6 +1,6 @@
 """`python -m benchmarks.operations`: what operators do to a running cluster, and what it costs.
 
-arguments ─▶ three nodes ─▶ snapshot + bootstrap | replication | trim | rebuild ─▶ table, JSON
+arguments ─▶ nodes ─▶ snapshot + bootstrap | replication | trim | rebuild | backup ─▶ table, JSON
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from benchmarks.appending.world import WorldFailed
 from benchmarks.common.host import host_facts
 from benchmarks.common.workplace import workplace
 from benchmarks.operating.arguments import Arguments, parse
+from benchmarks.operating.backup_case import measure_backup
 from benchmarks.operating.figures import Figures
 from benchmarks.operating.rebuild_case import measure_rebuild
 from benchmarks.operating.replication_case import measure_replication
@@ -50,6 +51,8 @@ async def _measure_case(
     plan = TransferPlan(arguments.stores, arguments.size_bytes, arguments.rounds, arguments.seconds)
     if case == "rebuild":
         return [await measure_rebuild(directory, plan, console.print)]
+    if case == "backup":
+        return [await measure_backup(directory, plan, console.print)]
     async with cluster_world(directory, REPLICATION) as world:
         if case == "trim":
             console.print(f"trim: appending {arguments.records:,} records")

@@ -40,6 +40,7 @@ def write_configuration(
     everybody: list[Place],
     replication: int,
     partitions: int = PARTITIONS,
+    tables: str = "",
 ) -> Path:
     """The node's TOML file; the first node founds the cluster."""
     addresses = ", ".join(f'"{other.address}"' for other in everybody)
@@ -64,7 +65,8 @@ bind-address = "{HOST}:{place.admin_port}"
 
 [ingress]
 bind-address = "{HOST}:{place.ingress_port}"
-"""
+
+{tables}"""
     path = directory / f"{place.name}.toml"
     path.write_text(text, encoding="utf-8")
     return path

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from time import monotonic, perf_counter
-from typing import Final
+from typing import Any, Final
 
 from benchmarks.appending.cluster_files import Place, places, write_configuration
 from benchmarks.appending.world import WorldFailed
@@ -30,13 +30,22 @@ class LocalNodes:
     """The nodes of one cluster, which start and stop together."""
 
     def __init__(
-        self, directory: Path, count: int, partitions: int, command: Sequence[str]
+        self,
+        directory: Path,
+        count: int,
+        partitions: int,
+        command: Sequence[str] = OUR_SERVER,
+        tables: str = "",
     ) -> None:
+        """`tables` are added to the configuration of each node."""
+        directory.mkdir(parents=True, exist_ok=True)
         self._command = command
         self.places = places(processes.free_ports(3 * count))
         self._directory = directory
         self._files = [
-            write_configuration(directory, place, self.places, min(REPLICATION, count), partitions)
+            write_configuration(
+                directory, place, self.places, min(REPLICATION, count), partitions, tables
+            )
             for place in self.places
         ]
         self._children: list[subprocess.Popen[bytes]] = []
@@ -99,6 +108,23 @@ class LocalNodes:
             await asyncio.sleep(PAUSE_S)
         raise WorldFailed(f"{path} is not answered as it should be: {said}")
 
+    async def logged(self, event: bytes) -> None:
+        """Wait until any node has logged this. Raises WorldFailed, TimeoutError."""
+        async with asyncio.timeout(READY_WITHIN_S):
+            while not any(event in self.log(place).read_bytes() for place in self.places):
+                self.check_lives()
+                await asyncio.sleep(PAUSE_S)
+
+    async def ctl(self, *arguments: str) -> dict[str, Any]:
+        """What `restatectl` prints; nothing if it fails."""
+        program = Path(sys.executable).with_name("restatectl")
+        command = ["--yes", "--address", self.places[0].address, *arguments, "--json"]
+        child = await asyncio.create_subprocess_exec(
+            program, *command, stdout=asyncio.subprocess.PIPE
+        )
+        printed, _ = await child.communicate()
+        return json.loads(printed) if child.returncode == 0 else {}
+
     def check_lives(self) -> None:
         """Raises WorldFailed if a node has ended."""
         for child, place in zip(self._children, self.places, strict=True):
@@ -116,10 +142,11 @@ async def local_nodes(
     count: int = 3,
     partitions: int = PARTITIONS,
     command: Sequence[str] = OUR_SERVER,
+    tables: str = "",
 ) -> AsyncIterator[LocalNodes]:
     """A cluster that has answered its first call, for as long as the context lasts."""
     (port,) = processes.free_ports(1)
-    nodes = LocalNodes(directory, count, partitions, command)
+    nodes = LocalNodes(directory, count, partitions, command, tables)
     async with sleeping_service(port) as uri:
         nodes.start()
         try:

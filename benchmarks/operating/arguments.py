@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-CASES = ("snapshot", "replication", "trim", "rebuild")
+CASES = ("snapshot", "replication", "trim", "rebuild", "backup")
 STORES = ("s3", "file")
 MEBIBYTE = 1 << 20
 
@@ -50,7 +50,8 @@ def _parser() -> argparse.ArgumentParser:
         "same bytes. Three nodes are started on this machine and removed afterwards.",
         epilog="cases: snapshot = snapshots of a partition, and replicas started from them; "
         "replication = log replication 1 to 2 under load; trim = disk that a trim gives back; "
-        "rebuild = a damaged replica gets its store from another one",
+        "rebuild = a damaged replica gets its store from another one; "
+        "backup = a full backup, a restore, and what uploads add to a call",
     )
     add = parser.add_argument
     add("--case", action="append", default=[], choices=CASES, help="only this one; repeatable")

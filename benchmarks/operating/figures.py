@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 from operator import attrgetter
 from statistics import median
 
@@ -246,7 +247,7 @@ class RebuildFigures:
 
     def lines(self) -> list[Line]:
         """Time, memory and calls."""
-        of = self._spread
+        of = partial(_spread, self.rounds)
         rows = [
             ("idle: received after", of("idle.received_s", "s"), f"{of('plain_s', 's')} plain"),
             ("… × copy with SHA-256", of("times_hashed", "×"), of("hashed_s", "s"), "≤ 2 ×"),
@@ -260,12 +261,6 @@ class RebuildFigures:
         ]
         return [Line(f"rebuild of {self.size_bytes / MEGABYTE:,.0f} MB", *row) for row in rows]
 
-    def _spread(self, attribute: str, unit: str, digits: int = 1) -> str:
-        """The median of the rounds, and the lowest and highest."""
-        scale, form = 100 if unit == "%" else 1, f".{digits}f"
-        found = [float(attrgetter(attribute)(one)) * scale for one in self.rounds]
-        return f"{median(found):{form}} {unit} ({min(found):{form}}–{max(found):{form}})"
-
     def as_json(self) -> dict[str, object]:
         """Plain values, for `--json`."""
         return {
@@ -276,7 +271,89 @@ class RebuildFigures:
         }
 
 
-Figures = TransferFigures | ReplicationFigures | TrimFigures | RebuildFigures
+@dataclass(frozen=True, slots=True)
+class Command:
+    """What a command of `restatectl` has cost the node."""
+
+    seconds: float
+    processor_s: float
+    memory_mb: float
+
+
+@dataclass(frozen=True, slots=True)
+class BackupRound:
+    """Plain copies, a full backup, and its restore."""
+
+    plain_s: float
+    hashed_s: float
+    backup: Command
+    restore: Command
+
+    @property
+    def backup_times_plain(self) -> float:
+        return self.backup.seconds / self.plain_s
+
+    @property
+    def restore_times_plain(self) -> float:
+        return self.restore.seconds / self.plain_s
+
+
+@dataclass(frozen=True, slots=True)
+class CallCosts:
+    """Processor time of three nodes for a call, without and with a backup."""
+
+    without_us: float
+    with_us: float
+
+    @property
+    def share_added(self) -> float:
+        return self.with_us / self.without_us - 1
+
+
+@dataclass(frozen=True, slots=True)
+class BackupFigures:
+    """Backups to a directory."""
+
+    size_bytes: int
+    rounds: tuple[BackupRound, ...]
+    calls: tuple[CallCosts, ...]
+
+    def lines(self) -> list[Line]:
+        """Time, processor time and memory of both commands, and the cost of a call."""
+        of, of_calls = partial(_spread, self.rounds), partial(_spread, self.calls)
+        plain, hashed = f"{of('plain_s', 's')} plain", f"{of('hashed_s', 's')} with SHA-256"
+        lines = [
+            Line(f"{name} of {self.size_bytes / MEGABYTE:,.0f} MB", *row)
+            for name in ("backup", "restore")
+            for row in (
+                ("time", of(f"{name}.seconds", "s"), hashed),
+                ("… × plain copy", of(f"{name}_times_plain", "×"), plain, "≤ 3 ×"),
+                ("processor time", of(f"{name}.processor_s", "s")),
+                ("extra memory", of(f"{name}.memory_mb", "MB", 0)),
+            )
+        ]
+        added, without = of_calls("share_added", "%"), of_calls("without_us", "µs", 0)
+        return [*lines, Line("continuous backup", "added to a call", added, without, "≤ 5 %")]
+
+    def as_json(self) -> dict[str, object]:
+        """Plain values, for `--json`."""
+        ratios = {
+            "backup_times_plain": median(one.backup_times_plain for one in self.rounds),
+            "restore_times_plain": median(one.restore_times_plain for one in self.rounds),
+            "share_added": median(one.share_added for one in self.calls),
+        }
+        rounded = {name: round(ratio, 3) for name, ratio in ratios.items()}
+        return {"case": "backup", **rounded, **asdict(self)}
+
+
+Figures = TransferFigures | ReplicationFigures | TrimFigures | RebuildFigures | BackupFigures
+
+
+def _spread(rounds: Sequence[object], attribute: str, unit: str, digits: int = 1) -> str:
+    """The median of the rounds, and the lowest and highest."""
+    scale, form = 100 if unit == "%" else 1, f".{digits}f"
+    found = [float(attrgetter(attribute)(one)) * scale for one in rounds]
+    return f"{median(found):{form}} {unit} ({min(found):{form}}–{max(found):{form}})"
 
 
 def _percent(share: float) -> str:

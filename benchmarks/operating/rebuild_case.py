@@ -12,16 +12,14 @@ lines of the follower's log: asking the nodes a hundred times a second would mak
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import shutil
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from statistics import median
 from time import perf_counter
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from benchmarks.appending.cluster_files import Place
 from benchmarks.appending.world import WorldFailed
@@ -145,7 +143,7 @@ class _Rebuilds:
         """The leader and the follower, when both are active and the third node has no replica."""
         async with asyncio.timeout(READY_WITHIN_S):
             while True:
-                rows = (await self._ctl("partitions", "list")).get("processors", [])
+                rows = (await self._nodes.ctl("partitions", "list")).get("processors", [])
                 active = {
                     row["mode"]: self._workers.get(row["node"].split(":")[0])
                     for row in rows
@@ -157,23 +155,13 @@ class _Rebuilds:
 
     async def _drain_third_node(self) -> None:
         """Otherwise it would replace the stopped follower, and get a store at the same time."""
-        members = (await self._ctl("nodes", "list")).get("nodes", [])
+        members = (await self._nodes.ctl("nodes", "list")).get("nodes", [])
         ids = {row["name"]: row["id"] for row in members}
         *workers, third = self._nodes.places
         drain = ("nodes", "set-worker-state", "--worker-state", "draining", "--nodes")
-        if not ids or not await self._ctl(*drain, ids[third.name]):
+        if not ids or not await self._nodes.ctl(*drain, ids[third.name]):
             raise WorldFailed("restatectl failed: see above")
         self._workers = {ids[place.name]: place for place in workers}
-
-    async def _ctl(self, *arguments: str) -> dict[str, Any]:
-        """What `restatectl` prints; nothing if it fails."""
-        program = Path(sys.executable).with_name("restatectl")
-        command = ["--yes", "--address", self._nodes.places[0].address, *arguments, "--json"]
-        child = await asyncio.create_subprocess_exec(
-            program, *command, stdout=asyncio.subprocess.PIPE
-        )
-        printed, _ = await child.communicate()
-        return json.loads(printed) if child.returncode == 0 else {}
 
     def _store(self, place: Place) -> Path:
         return self._directory / place.name / store_path(PartitionId(0))

@@ -12,7 +12,12 @@ import pytest
 from rich.console import Console
 
 from benchmarks.operating.arguments import CASES, STORES, parse
+from benchmarks.operating.backup_case import measure_backup
 from benchmarks.operating.figures import (
+    BackupFigures,
+    BackupRound,
+    CallCosts,
+    Command,
     Rebuild,
     RebuildFigures,
     RebuildRound,
@@ -124,6 +129,27 @@ async def test_real_nodes_rebuild_a_replica(tmp_path: Path) -> None:
     assert found.size_bytes >= 32 << 20
     assert 0 < only.idle.received_s <= only.idle.rebuilt_s
     assert only.loaded.calls_per_s > 0
+
+
+def test_figures_of_backups() -> None:
+    """Goal: both commands stand beside the plain copy, and calls beside calls. How: one round."""
+    only = BackupRound(2.0, 3.0, Command(4.0, 1.5, 9.0), Command(5.0, 2.0, 12.0))
+    found = BackupFigures(10**9, (only,), (CallCosts(1000.0, 1030.0),))
+    lines = {(line.case, line.figure): (line.measured, line.floor) for line in found.lines()}
+    assert lines["restore of 1,000 MB", "… × plain copy"] == ("2.5 × (2.5–2.5)", "≤ 3 ×")
+    assert lines["continuous backup", "added to a call"] == ("3.0 % (3.0–3.0)", "≤ 5 %")
+    (case,) = json.loads(as_json([found]))["cases"]
+    assert (case["backup_times_plain"], case["share_added"]) == (2.0, 0.03)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+async def test_real_nodes_back_up_and_restore(tmp_path: Path) -> None:
+    """Goal: the case runs. How: small."""
+    found = await measure_backup(tmp_path, TransferPlan((), 8 << 20, 1, 0.2), print)
+    assert found.size_bytes >= 8 << 20
+    assert found.rounds[0].restore.processor_s > 0
+    assert found.calls[0].with_us > 0
 
 
 @pytest.mark.parametrize("what", ["copy", "hashed"])
