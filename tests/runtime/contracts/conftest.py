@@ -7,6 +7,7 @@ of them. A new implementation is one more line in the list.
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import shutil
 import uuid
@@ -16,6 +17,7 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -202,10 +204,8 @@ async def s3_bucket(directory: Path) -> AsyncIterator[Bucket]:
 
 
 def cloud_bucket(scheme: str, name: str, config: dict[str, Any]) -> Bucket:
-    plain = {"allow_http": True}
-    return Bucket(
-        *(open_cloud(scheme, name, OPTIONS, client_options=plain, **config) for _ in "ab")
-    )
+    with patch.dict(os.environ, AZURE_ALLOW_HTTP="true", GOOGLE_ALLOW_HTTP="true"):
+        return Bucket(*(open_cloud(scheme, name, OPTIONS, **config) for _ in "ab"))
 
 
 @asynccontextmanager

@@ -14,6 +14,7 @@ Imported only for such a destination, because the library is in an extra.
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 from collections.abc import AsyncGenerator, Generator
 from contextlib import contextmanager, suppress
@@ -55,6 +56,7 @@ REQUEST_TIME_MAX: Final = timedelta(minutes=10)
 """Includes the download of a whole file."""
 SILENCE_MAX: Final = timedelta(seconds=30)
 REASON_CHARACTERS_MAX: Final = 400
+CLIENT_VARIABLES: Final = ("ALLOW_HTTP", "PROXY_URL", "PROXY_CA_CERTIFICATE", "PROXY_EXCLUDES")
 
 _NO_BUCKET: Final = re.compile(r"NoSuchBucket|ContainerNotFound")
 _CLIENT_ERROR: Final = re.compile(r"status code: 4(?!08|29)\d\d")
@@ -68,7 +70,7 @@ def open_cloud(
     """`config` is added to that of the environment. Does not connect yet. Raises ValueError."""
     retry = options.object_store_retry_policy
     settings: dict[str, Any] = {
-        "client_options": {"timeout": REQUEST_TIME_MAX, "read_timeout": SILENCE_MAX},
+        "client_options": _client_options(scheme),
         "retry_config": {
             "max_retries": (retry.attempts_max or ATTEMPTS_MAX) - 1,
             "retry_timeout": timedelta(minutes=2),
@@ -79,12 +81,21 @@ def open_cloud(
             },
         },
     }
-    settings["client_options"] |= config.pop("client_options", {})
     try:
         store = (GCSStore if scheme == "gs" else AzureStore)(bucket, **settings, **config)
     except exceptions.BaseError as error:
         raise ValueError(f"{scheme}://{bucket}: {_reason(error)}; {_advice(scheme)}") from None
     return CloudObjects(store, scheme, bucket)
+
+
+def _client_options(scheme: str) -> dict[str, object]:
+    """Once the library is given any such option, it takes none from the environment."""
+    options: dict[str, object] = {"timeout": REQUEST_TIME_MAX, "read_timeout": SILENCE_MAX}
+    prefix = "GOOGLE" if scheme == "gs" else "AZURE"
+    for name in CLIENT_VARIABLES:
+        if value := os.environ.get(f"{prefix}_{name}"):
+            options[name.lower()] = value
+    return options
 
 
 class CloudObjects:
