@@ -125,7 +125,7 @@ class Forming:
                 continue
             known = tuple(self._known.values())
             step = decide(Look(me, self._wish(), asked, known, self._looking_since, started, now))
-            if isinstance(step, Wait) and (objection := self._objection()) is not None:
+            if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
                 step = Wait(objection, step.standing)
             if isinstance(step, Wait):
                 self._reason = step.reason
@@ -173,15 +173,16 @@ class Forming:
         if self.order is not None and not self.order.done.done():
             self.order.done.set_result(has_founded)
 
-    def _wish(self) -> Standing:
-        if self.order is not None:
-            return Standing.ORDERED
-        return self._starter.wish if self._objection() is None else Standing.LOOKING
-
-    def _objection(self) -> str | None:
+    def present_objection(self) -> str | None:
+        """Why a backup keeps this node from founding a cluster now."""
         if self.order is not None:
             return None
         return "this node restores a backup" if self.is_restoring else self.objection
+
+    def _wish(self) -> Standing:
+        if self.order is not None:
+            return Standing.ORDERED
+        return self._starter.wish if self.present_objection() is None else Standing.LOOKING
 
     def _introduction(self) -> Introduction:
         starter = self._starter

@@ -10,6 +10,7 @@ from math import inf
 
 import pytest
 
+from restate_node.protocol.diagnosis.judge import judge
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
@@ -87,6 +88,11 @@ class Case(Stage):
         return any(text in line for line in self.timeline.tail(2000))
 
 
+async def finding_codes(site: Site) -> list[str]:
+    facts = await site.ask(site.world.hosts[0], lambda node: node.doctor.collect())
+    return [finding.code for finding in judge(facts).findings]
+
+
 def simulated(scenario: Callable[[Case], Awaitable[None]]) -> Callable[[], None]:
     def test() -> None:
         logs = NodeLogs()
@@ -128,6 +134,7 @@ async def test_a_dead_bucket_delays_trimming_for_a_while(case: Case) -> None:
 
     await asyncio.sleep(3)
     assert "503" in case.old.agent.status.problem and not await is_trimmed()
+    assert "backup-fails" in await finding_codes(case.old)
     await asyncio.sleep(6)
     assert await is_trimmed()
     case.old.lose()  # The cache of the sequencer still has the records.
@@ -137,10 +144,12 @@ async def test_a_dead_bucket_delays_trimming_for_a_while(case: Case) -> None:
     await case.transfer(case.old)
     status = case.old.agent.status
     assert before_ms < status.gap.from_ms < during_ms < status.gap.to_ms and status.problem is None
+    assert [code for code in await finding_codes(case.old) if "backup" in code] == ["backup-gap"]
     case.old.lose()
     assert await case.problems(case.old) == []
     new = case.new()
     assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, during_ms))
+    assert await finding_codes(new) == ["awaits-restore"]
     await case.restored(new, RestoreOrder(URL, before_ms), before_ms)
 
 

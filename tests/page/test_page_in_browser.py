@@ -267,6 +267,7 @@ def test_the_page_outlives_its_node(page: Page, tmp_path: Path) -> None:
         page.route(f"{first.admin}/**", lambda route: route.abort())  # until the notice is read
         visit(page, second, "cluster")
         see(page, "Cluster healthy")
+        see(page, "No backup is configured")
         second.kill()
         see(page, "node-2 does not answer")
         page.unroute_all()

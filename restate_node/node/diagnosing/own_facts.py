@@ -25,6 +25,7 @@ from restate_node.types.diagnosis.facts import (
     LogStoreFacts,
     NodeFacts,
     PeerFacts,
+    RestoreFacts,
     SecurityFacts,
 )
 from restate_node.types.ids import PlainNodeId
@@ -62,6 +63,7 @@ class OwnFacts:
             security=self.security(),
             options=self._shared_options(),
             details=await self.details() if request.with_details and self.details else None,
+            restore=self._restore(),
         )
         if running is None or me is None:
             return facts
@@ -69,8 +71,16 @@ class OwnFacts:
         facts = replace(facts, peers=_peers(me.id, running.membership), log_store=log_store)
         if running.worker is None:
             return facts
-        worker = running.worker.partitions.facts
+        worker, backup = running.worker.partitions.facts, running.worker.backup
+        facts = replace(facts, backup=backup and backup.facts())
         return replace(facts, replicas=worker.replicas(), work=await worker.work())
+
+    def _restore(self) -> RestoreFacts | None:
+        node, forming = self._node, self._node.forming
+        if node.belongs_to_cluster() or (reason := forming.present_objection()) is None:
+            return None
+        source = node.options.restore_from or node.options.backup.destination
+        return RestoreFacts(reason, source, forming.is_restoring)
 
     def _disk(self) -> DiskFacts:
         is_full, now_s = not self._node.disk_watch.has_room, self._node.ports.clock.monotonic()

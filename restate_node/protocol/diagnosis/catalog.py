@@ -31,6 +31,11 @@ class Code(Enum):
         "for a majority of the metadata servers: start these, or "
         "[continue without them](operations.md#metadata-without-a-majority).",
     )
+    AWAITS_RESTORE = (
+        "New nodes restore a backup, or do not start empty because their `backup.destination` has "
+        "one or cannot be read.",
+        "[Restore it](backup.md#restoring). To start anew, choose another destination.",
+    )
     CERTIFICATE_EXPIRED = (
         "The certificate of a node, or of the authority that signed it, has expired. Open "
         "connections still work, and new ones fail.",
@@ -206,6 +211,22 @@ class Code(Enum):
         "Workers cannot read or write the repository of snapshots.",
         "Mend the object store, or the options of `[worker.snapshots]`. Until then the logs are "
         "not trimmed.",
+    )
+    BACKUP_FAILS = (
+        "An upload, a full backup or an expiry fails. Mostly the destination is out of reach, "
+        "refuses the credentials, or belongs to another cluster.",
+        "Mend it within `backup.max-trim-wait`, and the backup "
+        "[catches up without a gap](backup.md#watching-the-backup).",
+    )
+    BACKUP_BEHIND = (
+        "The newest time that can be restored is over a minute late, or there is none, although "
+        "nothing fails.",
+        "Mostly a full backup is under way, or the uploader catches up after an outage. If it "
+        "lasts, the way to the destination is too slow.",
+    )
+    BACKUP_GAP = (
+        "Some past times cannot be restored, because the backup lacks their records.",
+        "Nothing is to be done. The note ends when the times before the gap have expired.",
     )
     DISK_FILLING = (
         "The free space of a disk shrinks steadily and will end within a day, or it is below both "

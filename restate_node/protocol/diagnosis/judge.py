@@ -8,7 +8,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.diagnosis import absences, redundancy, replicas, stores, upkeep, work
+from restate_node.protocol.diagnosis import (
+    absences,
+    backups,
+    redundancy,
+    replicas,
+    stores,
+    upkeep,
+    work,
+)
 from restate_node.protocol.diagnosis.catalog import WAIT, Code
 from restate_node.protocol.diagnosis.situation import Situation
 from restate_node.protocol.diagnosis.words import by_number, listed, span
@@ -16,7 +24,9 @@ from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import Diagnosis, Finding, Remedy, Severity, Verdict
 
 RULES: Final = tuple(
-    rule for topic in (absences, stores, redundancy, replicas, work, upkeep) for rule in topic.RULES
+    rule
+    for topic in (absences, stores, redundancy, replicas, work, backups, upkeep)
+    for rule in topic.RULES
 )
 _SEVERITIES: Final = tuple(Severity)
 _RANKS: Final = {code.text: rank for rank, code in enumerate(Code)}
@@ -46,6 +56,8 @@ def _silence(facts: ClusterFacts) -> Finding:
 
 
 def _not_joined(facts: ClusterFacts) -> Finding:
+    if (finding := backups.before_restore(facts.nodes)) is not None:
+        return finding
     names = [node.name for node in facts.nodes]
     waits = f"{listed(names)} {by_number(names, 'waits', 'wait')}"
     summary = f"{waits} for a majority of the metadata servers: no call succeeds there."

@@ -146,6 +146,40 @@ class WorkFacts(_Facts, frozen=True):
     """For how many milliseconds calls have waited in each."""
 
 
+# ---------------------------------------------------------------- the backup
+
+
+class BackupGap(_Facts, frozen=True):
+    """The newest stretch of time that cannot be restored."""
+
+    length_ms: int
+    ended_ms: int
+    is_open: bool = False
+    """No later time can be restored yet."""
+
+
+class BackupFacts(_Facts, frozen=True):
+    """What a worker with a destination knows."""
+
+    destination: str
+    interval_ms: int
+    running_ms: int = 0
+    age_ms: int | None = None
+    """Of the newest restorable time."""
+    is_uploader: bool = False
+    awaits_upgrade: bool = False
+    gap: BackupGap | None = None
+    problem: str | None = None
+
+
+class RestoreFacts(_Facts, frozen=True):
+    """Why a new node does not found an empty cluster."""
+
+    reason: str
+    source: str | None = None
+    is_running: bool = False
+
+
 # ---------------------------------------------------------------- nodes
 
 
@@ -250,6 +284,8 @@ class NodeFacts(_Facts, frozen=True):
     options: dict[str, str] = {}
     """The values of `protocol.diagnosis.shared_options` that apply to its roles."""
     details: Details | None = None
+    backup: BackupFacts | None = None
+    restore: RestoreFacts | None = None
 
 
 class Silence(_Facts, frozen=True):

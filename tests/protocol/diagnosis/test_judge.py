@@ -128,6 +128,19 @@ def copies(replication: int, nodeset: tuple[int, ...] = ALL) -> Change:
     return layout(log_replication=text, open_segments=(f.Copies(nodeset, text, (0, 1, 2), 1),))
 
 
+def backup(age_ms: int | None, **changes: object) -> Change:
+    """N1 uploads. What N2 has heard is older."""
+    own = f.BackupFacts("s3://b/shop", 5000, age_ms=age_ms, is_uploader=True, **changes)
+    heard = f.BackupFacts("s3://b/shop", 5000, age_ms=DAY_MS)
+    return lambda facts: node(1, backup=own)(node(2, backup=heard)(facts))
+
+
+def new_node(restore: f.RestoreFacts) -> Change:
+    return lambda _: ClusterFacts(
+        nodes=(f.NodeFacts("n1", awaits_provisioning=True, restore=restore),)
+    )
+
+
 N1_TAKES_OVER = replica(1, 2, is_leader=True)
 LOST = {"storage_state": StorageState.DATA_LOSS}
 BEHIND, WAITING = Progress(5, 5), Progress(9, 9, is_writing=True)
@@ -235,6 +248,17 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "inv_1",
     ),
     ([replica(1, 0, repository_failure="denied")], "warning repository-fails", "denied"),
+    ([backup(6000)], "", ""),
+    ([backup(240_000, problem="denied")], "warning backup-fails", "may cost the last 4 min"),
+    ([backup(9000, problem="no tail"), silent(3)], "error node-down", "N3"),
+    ([backup(240_000)], "warning backup-behind", "the last 4 min"),
+    ([backup(None)], "note backup-behind", "may cost everything"),
+    ([backup(None, running_ms=DAY_MS)], "warning backup-behind", "No full backup"),
+    ([backup(None, running_ms=DAY_MS, awaits_upgrade=True)], "note backup-behind", "upgraded"),
+    ([backup(9000, gap=f.BackupGap(9000, 0, True))], "warning backup-behind", "has a gap"),
+    ([backup(1000, gap=f.BackupGap(9000, DAY_MS))], "note backup-gap", "a gap of 9 s"),
+    ([new_node(f.RestoreFacts("a backup", "s3://b"))], "error awaits-restore", "--from s3://b"),
+    ([new_node(f.RestoreFacts("it runs", None, True))], "error awaits-restore", "n1 restores"),
     ([replica(1, 0, untrimmed="a setting")], "warning logs-not-trimmed", "a setting"),
     ([certificate(3 * DAY_MS)], "warning certificate-expires", "expires in 3 days"),
     ([certificate(DAY_MS // 2, DAY_MS, is_renewed=True)], "", ""),

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from restate_node.protocol.diagnosis.backups import backup_of
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterState, NodeEntry
 from restate_node.types.diagnosis.facts import ClusterFacts, NodeFacts
@@ -32,8 +33,10 @@ def cluster_map(
     alive, replication = state.alive(), table.replication
     workers = len(nodes.with_role(Role.WORKER))
     reported = {node.name: _reported(node) for node in facts.nodes}
+    backup = backup_of(facts.nodes)
     return {
         "name": nodes.cluster_name,
+        "backup": backup and {"destination": backup.destination, "age_ms": backup.age_ms},
         "replicas_wanted": workers if replication is None else replication.copies,
         "nodes": [
             _node(node, state.nodes.get(node.id)) | reported.get(node.name, {})

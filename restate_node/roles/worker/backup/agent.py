@@ -31,6 +31,7 @@ from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types import metrics
 from restate_node.types.data_format import Feature
+from restate_node.types.diagnosis.facts import BackupFacts, BackupGap
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.messages.backups import BackupStatus, CopyStore, GetBackupStatus
@@ -76,6 +77,22 @@ class BackupAgent:
         if not self._is_possible:
             return BackupStatus(problem=EARLIER_RELEASE)
         return self._heard if self.uploader is None else self.uploader.status(self._heard)
+
+    def facts(self) -> BackupFacts:
+        """For the diagnosis."""
+        context, status, now_ms = self.context, self.status, self.context.now_ms()
+        newest_ms, gap = status.restorable_ms, status.gap
+        return BackupFacts(
+            context.archive.url,
+            context.options.upload_interval_ms,
+            running_ms=now_ms - self._started_ms,
+            age_ms=None if newest_ms is None else max(0, now_ms - newest_ms),
+            is_uploader=self.uploader is not None,
+            awaits_upgrade=not self._is_possible,
+            gap=gap
+            and BackupGap(gap.to_ms - gap.from_ms, now_ms - gap.to_ms, gap.from_ms == newest_ms),
+            problem=status.problem if self._is_possible else None,
+        )
 
     # ------------------------------------------------------------ for leaders
 

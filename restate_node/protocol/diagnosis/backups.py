@@ -1,0 +1,94 @@
+"""Rules about the backup: what the loss of all machines would cost now."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.situation import Situation
+from restate_node.protocol.diagnosis.words import by_number, listed, span
+from restate_node.types.diagnosis.facts import BackupFacts, NodeFacts
+from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+
+DELAY_MS_MAX: Final = 60_000
+"""How much older than the upload interval the newest restorable time may be."""
+LIST: Final = "restatectl backup list"
+
+
+def backup_of(nodes: Sequence[NodeFacts]) -> BackupFacts | None:
+    """The uploader's view, or the one that another worker has heard last."""
+    views = [node.backup for node in nodes if node.backup is not None]
+    return min(views, key=lambda v: (not v.is_uploader, v.age_ms is None, v.age_ms), default=None)
+
+
+def uploads(situation: Situation) -> Iterator[Finding]:
+    backup = backup_of(list(situation.present.values()))
+    if backup is None or situation.outage:
+        return
+    if backup.problem is not None:
+        remedy = Remedy("Mend the destination, or the options of [backup]. Then run", WAIT)
+        cause = f"The backup to {backup.destination} fails"
+        yield _finding(Code.BACKUP_FAILS, Severity.WARNING, backup, cause, remedy)
+    elif behind := _why_behind(backup):
+        remedy = Remedy("The cluster catches up by itself. To follow it, run", LIST)
+        yield _finding(Code.BACKUP_BEHIND, behind[0], backup, behind[1], remedy)
+
+
+def _why_behind(backup: BackupFacts) -> tuple[Severity, str] | None:
+    if backup.awaits_upgrade:
+        return Severity.NOTE, "The backup begins when all nodes are upgraded"
+    if backup.age_ms is None:
+        is_late = backup.running_ms > DELAY_MS_MAX
+        return Severity.WARNING if is_late else Severity.NOTE, "No full backup is known yet"
+    if backup.gap is not None and backup.gap.is_open:
+        return Severity.WARNING, "The backup has a gap, and waits for a new full backup"
+    if backup.age_ms > backup.interval_ms + DELAY_MS_MAX:
+        return Severity.WARNING, "The uploads of the backup are behind"
+    return None
+
+
+def _finding(
+    code: Code, severity: Severity, backup: BackupFacts, cause: str, remedy: Remedy
+) -> Finding:
+    loss = "everything" if backup.age_ms is None else f"the last {span(backup.age_ms)}"
+    summary = f"{cause}: calls continue, but the loss of all machines may cost {loss}."
+    evidence = [backup.problem or f"an upload is due every {span(backup.interval_ms)}"]
+    return code.finding(severity, [backup.destination], summary, evidence, remedy)
+
+
+def closed_gap(situation: Situation) -> Iterator[Finding]:
+    backup = backup_of(list(situation.present.values()))
+    if backup is None or backup.gap is None or backup.gap.is_open:
+        return
+    gap = backup.gap
+    yield Code.BACKUP_GAP.finding(
+        Severity.NOTE,
+        [backup.destination],
+        f"The backup has a gap of {span(gap.length_ms)}: a restore needs a time outside of it.",
+        [f"the newest gap ended {span(gap.ended_ms)} ago"],
+        Remedy("To see the times that can be restored, run", LIST),
+    )
+
+
+def before_restore(nodes: Sequence[NodeFacts]) -> Finding | None:
+    """For nodes without a cluster. The usual advice, to provision, would start them empty."""
+    waiting = {node.name: node.restore for node in nodes if node.restore is not None}
+    if not waiting:
+        return None
+    names = [name for name, one in waiting.items() if one.is_running]
+    if names:
+        cause = f"{listed(names)} {by_number(names, 'restores', 'restore')} a backup"
+        remedy = Remedy("Wait for it with", WAIT)
+    else:
+        source = next(iter(waiting.values())).source
+        waits = by_number(waiting, "waits", "wait")
+        cause = f"{listed(waiting)} {waits}, because {source} may have a backup of this cluster"
+        risk = "Steps since the restored time run again. Stop the former cluster first."
+        remedy = Remedy("Run", f"restatectl restore --from {source}", risk)
+    evidence = (f"{name}: {one.reason}" for name, one in waiting.items())
+    summary = f"{cause}: no call succeeds yet."
+    return Code.AWAITS_RESTORE.finding(Severity.ERROR, waiting, summary, evidence, remedy)
+
+
+RULES: Final = (uploads, closed_gap)
