@@ -57,7 +57,7 @@ def stage(node: NodeProcess, page: Page) -> dict[str, View]:
     shop.schedule(node, "restock", "Cart/shelf/add", body=shop.PEAR, **berlin)
     shop.schedule(node, "subscription", "Payment/charge", body=CUSTOMERS[0], every="2s")
     return {
-        "invocation": View(f"invocations/{stuck[-1]}", "attempt failed", "call Payment/charge"),
+        "invocation": View(f"invocations/{stuck[-1]}", "failing"),
         "cancel": View(f"invocations/{stuck[0]}", "also reaches", "Cancel…"),
         "overview": View("", "no such column"),
         "invocations": View("invocations", "Retrying"),
