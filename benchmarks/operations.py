@@ -62,7 +62,7 @@ async def _measure_case(
 
 def as_table(found: Sequence[Figures]) -> Table:
     """One line per figure."""
-    table = Table(title="operations on 3 nodes", caption=" · ".join(host_facts().values()))
+    table = Table(title="operations", caption=" · ".join(host_facts().values()))
     table.add_column("case", no_wrap=True)
     table.add_column("figure", no_wrap=True)
     for name in ("measured", "yardstick", "floor"):
