@@ -3,6 +3,9 @@
 The transaction that causes a message writes its row. The row stays until the partition knows that
 the message is in the log of the other partition, which recognises a duplicate by the number of the
 message.
+
+The numbers have no gaps, so messages are read by their numbers. A scan from the first number would
+pass all rows that were deleted before.
 """
 
 from __future__ import annotations
@@ -52,10 +55,18 @@ def messages_from(
     return [(_number(key), _message(value)) for key, value in rows]
 
 
-def numbers_to(tables: TableReader, number: int, rows_max: int) -> list[int]:
-    """Numbers of the first messages, up to and including that one."""
-    stop = OUTBOX + _NUMBER.pack(number + 1)
-    return [_number(key) for key, _ in tables.scan(OUTBOX, stop, rows_max=rows_max)]
+def read_message(tables: TableReader, number: int) -> OutboxMessage | None:
+    """None if it was removed, or is not made yet."""
+    raw = tables.get(OUTBOX + _NUMBER.pack(number))
+    return None if raw is None else _message(raw)
+
+
+def numbers_to(tables: TableReader, last: int) -> range:
+    """The numbers of the messages up to this one, which MUST have been made."""
+    first = last + 1
+    while first > 1 and tables.get(OUTBOX + _NUMBER.pack(first - 1)) is not None:
+        first -= 1
+    return range(first, last + 1)
 
 
 def _number(key: bytes) -> int:

@@ -25,7 +25,7 @@ from restate_node.protocol.partition.lifecycle import (
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.outbox_table import numbers_to, write_message
 from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import SCAN_ROWS_MAX
+from restate_node.protocol.partition.tables import read_outbox_number
 from restate_node.protocol.partition.timer_table import Timer, read_timer, without_timer
 from restate_node.types.execution.invocations import NOT_FOUND
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
@@ -121,8 +121,8 @@ def fire_timer(machine: Machine, command: FireTimer) -> None:
 
 def truncate_outbox(machine: Machine, command: TruncateOutbox) -> None:
     """Delete delivered messages."""
-    while numbers := numbers_to(machine.rows, command.up_to, SCAN_ROWS_MAX):
-        machine.put(*(write_message(number, None) for number in numbers))
+    last = min(command.up_to, read_outbox_number(machine.rows, machine.partition.id) - 1)
+    machine.put(*(write_message(number, None) for number in numbers_to(machine.rows, last)))
 
 
 def _start(machine: Machine, timer: Timer) -> None:

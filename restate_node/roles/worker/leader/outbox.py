@@ -3,8 +3,8 @@
     outbox rows ─▶ log of the other partition, numbered ─▶ committed ─▶ propose TruncateOutbox
 
 Messages are sent in order, each with its number. After a change of leader, the new leader sends all
-messages of the outbox again, and the other partitions drop duplicates by their numbers. Once all
-messages up to a number are committed, a record in this partition's own log removes their rows.
+messages of the outbox again, and the other partitions drop duplicates by their numbers. A few times
+a second, a record in this partition's own log removes the rows of the committed messages.
 
 If a message refers to a large value, the pieces of the value go to the other log before it.
 """
@@ -17,7 +17,8 @@ from typing import Final
 import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogError
-from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from
+from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from, read_message
+from restate_node.protocol.partition.tables import read_outbox_number
 from restate_node.protocol.partition.value_table import large_value_in, pieces_of
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.log import Log, LogAppender
@@ -36,6 +37,9 @@ logger = structlog.get_logger(__name__)
 MESSAGES_MAX: Final = 128
 """The limit for messages that are sent and not yet committed."""
 MESSAGES_PER_TURN_MAX: Final = 32
+TRUNCATE_AFTER_S: Final = 0.25
+TRUNCATED_MAX: Final = 256
+"""So many messages are removed without waiting. A replica applies that record in one go."""
 RETRY_PAUSE_S: Final = 0.2
 """Between two checks whether the other log has room."""
 
@@ -64,6 +68,9 @@ class Outbox:
         """Number of the first message that was not sent in this term."""
         self._under_way: dict[int, bool] = {}
         """Whether each message in flight is committed, by its number and in order."""
+        self._truncated = self._arrived = 0
+        """The last message that this term has proposed to remove, and the last that it could."""
+        self._truncation: asyncio.TimerHandle | None = None
         self._look.set()
 
     def sent(self) -> None:
@@ -72,11 +79,15 @@ class Outbox:
 
     def oldest_ms(self) -> int | None:
         """When the first message was made that has not arrived. Raises StoreError."""
-        first = messages_from(self._store, next(iter(self._under_way), self._next), 1)
-        return first[0][1].at_ms if first else None
+        first = read_message(self._store, next(iter(self._under_way), self._next))
+        return None if first is None else first.at_ms
 
     async def run(self) -> None:
         """Deliver until cancelled or a log fails permanently. The rest stays in the outbox."""
+        first = messages_from(self._store, 1, 1)
+        self._next = first[0][0] if first else self._end
+        self._truncated = self._arrived = self._next - 1
+        del first
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
@@ -87,12 +98,20 @@ class Outbox:
             self._term.over.set()
         finally:
             self._appenders.clear()
+            if self._truncation is not None:
+                self._truncation.cancel()
+
+    @property
+    def _end(self) -> int:
+        return read_outbox_number(self._store, self._partition.id)
 
     async def _send(self, group: asyncio.TaskGroup) -> None:
         room = min(MESSAGES_MAX - len(self._under_way), MESSAGES_PER_TURN_MAX)
         if room <= 0:
             return
-        for number, message in messages_from(self._store, self._next, room):
+        for number in range(self._next, min(self._end, self._next + room)):
+            message = read_message(self._store, number)
+            assert message is not None, "only this leader removes messages, after it has sent them"
             appender = await self._appender(group, message.partition_key)
             batch = pack([self._term.encode(self._envelope(number, message))])
             if (value := large_value_in(self._store, batch.body)) is not None:
@@ -101,7 +120,7 @@ class Outbox:
             self._under_way[number] = False
             self._next = number + 1
             appender.submit(batch, lambda result, number=number: self._committed(number, result))
-        if messages_from(self._store, self._next, 1):
+        if self._next < self._end:
             self._look.set()
             await asyncio.sleep(0)
 
@@ -148,12 +167,21 @@ class Outbox:
             self._term.over.set()
             return
         self._under_way[number] = True
-        arrived: int | None = None
-        for first in list(self._under_way):
-            if not self._under_way[first]:
-                break
-            arrived = first
-            del self._under_way[first]
-        if arrived is not None and not self._term.over.is_set():
-            self._term.propose(self._partition.key_range.start, TruncateOutbox(arrived))
+        was_full = len(self._under_way) >= MESSAGES_MAX
+        while self._under_way.get(self._arrived + 1):
+            self._arrived += 1
+            del self._under_way[self._arrived]
+        if was_full:
             self._look.set()
+        if self._arrived - self._truncated >= TRUNCATED_MAX:
+            self._truncate()
+        elif self._arrived > self._truncated and self._truncation is None:
+            loop = asyncio.get_running_loop()
+            self._truncation = loop.call_later(TRUNCATE_AFTER_S, self._truncate)
+
+    def _truncate(self) -> None:
+        if self._truncation is not None:
+            self._truncation.cancel()
+        self._truncation, self._truncated = None, self._arrived
+        if not self._term.over.is_set():
+            self._term.propose(self._partition.key_range.start, TruncateOutbox(self._arrived))
