@@ -172,6 +172,7 @@ def start_worker(
         start_hash_process=node.ports.start_hash_process,
         cluster_format=node.cluster_format,
         record_limit=node.record_limit,
+        state_cache_bytes=node.shares.state_cache,
         disk_is_full=lambda: not node.disk_watch.has_room,
         log_damage=partial(_log_damage, opened),
         exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),

@@ -6,9 +6,10 @@
     queries         1/3           8 GiB             processes of SQL queries (`roles.admin.sql`)
     record cache    1/16          an option         records that readers may want soon
     stores          1/16          an option         caches and write buffers of RocksDB
+    state cache     1/128         16 MiB            small state of objects, and their inboxes
     queued runs     1/16                            invocations that wait for a slot
     free heap       1/8           256 MiB           the next large message
-    the rest        1/10                            the program, connections, small messages
+    the rest        1/11                            the program, connections, small messages
 
 Invariant: the shares never exceed the whole. Snapshots need none: they move in pieces of 2 MiB, of
 few files at a time.
@@ -30,6 +31,7 @@ QUERY_BYTES_MAX: Final = 1024 * MEBIBYTE
 QUERIES_MAX: Final = 8
 STORES_BYTES_MAX: Final = 72 * MEBIBYTE
 FREE_HEAP_BYTES_MAX: Final = 256 * MEBIBYTE
+STATE_CACHE_BYTES_MAX: Final = 16 * MEBIBYTE
 QUEUED_RUN_BYTES: Final = 256
 """What an entry of `protocol.invocation.run_queue` takes."""
 
@@ -49,6 +51,7 @@ class MemoryShares:
     queued_runs_max: int
     """How many runs may wait for a slot."""
     free_heap: int
+    state_cache: int
 
     @classmethod
     def of(cls, free_bytes: int, stores_bytes_max: int = STORES_BYTES_MAX) -> MemoryShares:
@@ -65,4 +68,5 @@ class MemoryShares:
             write_buffers=stores_bytes // 9 * 8,
             queued_runs_max=free_bytes // 16 // QUEUED_RUN_BYTES,
             free_heap=min(free_bytes // 8, FREE_HEAP_BYTES_MAX),
+            state_cache=min(free_bytes // 128, STATE_CACHE_BYTES_MAX),
         )

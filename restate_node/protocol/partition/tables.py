@@ -404,6 +404,13 @@ def owner_in(key: bytes) -> tuple[StateOwner, int]:
     return StateOwner(partition_key, _text(service), _text(object_key), scope), position
 
 
+def owner_prefix_in(key: bytes) -> bytes:
+    """The `owner_prefix` that a key begins with."""
+    position = KIND_BYTES + _U64.size
+    position += _LENGTH.size + int.from_bytes(key[position : position + _LENGTH.size])
+    return key[: position + _LENGTH.size + int.from_bytes(key[position : position + _LENGTH.size])]
+
+
 def _sized(key: bytes, position: int) -> tuple[bytes, int]:
     start = position + _LENGTH.size
     stop = start + _LENGTH.unpack_from(key, position)[0]

@@ -13,6 +13,7 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
+from restate_node.protocol.memory_shares import STATE_CACHE_BYTES_MAX
 from restate_node.roles.worker.comparison.hashing import Hasher
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.drain_pace import DrainPace
@@ -100,6 +101,8 @@ class WorkerContext:
     cluster_format: ClusterFormat = ALL_FEATURES
     """The highest format that all members understand, as `protocol.cluster_format` decides."""
     record_limit: RecordLimit = field(default_factory=RecordLimit)
+    state_cache_bytes: int = STATE_CACHE_BYTES_MAX
+    """For the small state and the inboxes of all partitions."""
     disk_is_full: Callable[[], bool] = lambda: False
     """Whether the node takes no new work, because its disk has no room for it."""
     log_damage: Callable[[], str | None] = lambda: None

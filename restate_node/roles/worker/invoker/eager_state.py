@@ -57,7 +57,13 @@ class EagerState:
         return b"".join(self._entries.values())
 
     async def read(self, memory: Share) -> None:
-        """Read all pages, and hold memory for them."""
+        """Read all pages, and hold memory for them. A small state needs neither."""
+        if self._wanted is None and (small := self._store.small_state(self._prefix)) is not None:
+            if page := small.all():
+                self._add(page)
+            if not self._is_full:
+                self._next = self._end
+            return
         while not self._is_full and (page := self._page()):
             page_bytes = sum(len(key) + len(value) for key, value in page)
             kept_bytes = min(page_bytes, self._limit_bytes - self._size_bytes)

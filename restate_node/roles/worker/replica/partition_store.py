@@ -29,9 +29,11 @@ from restate_node.protocol.partition.large_results import (
     split,
     without_result,
 )
+from restate_node.protocol.partition.queue_table import INBOX
 from restate_node.protocol.partition.tables import KIND_BYTES, Mutation
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
+from restate_node.roles.worker.replica.small_ranges import SmallRange, SmallRanges
 from restate_node.runtime.ports import Clock, Disk, KeyValueStore, StoreBusy, StoreOptions
 from restate_node.runtime.scrubbing import scrub
 from restate_node.types.data_format import Feature, NewerFormat, objection
@@ -43,6 +45,10 @@ WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
 STORE_OPTIONS: Final = StoreOptions(
     (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES
 )
+CACHE_BYTES: Final = 256 * 1024
+STATE_BYTES_MAX: Final = 8 * 1024
+INBOXES_BYTES_MAX: Final = 64 * 1024
+_CACHED: Final = (tables.STATE, INBOX)
 BUSY_PAUSE_S: Final = 0.05
 
 
@@ -82,14 +88,19 @@ class Summaries:
 class PartitionStore:
     """A TableReader; changed by committing transactions."""
 
-    def __init__(self, partition: PartitionId, store: KeyValueStore) -> None:
-        """Read how far the store has applied its log.
+    def __init__(
+        self, partition: PartitionId, store: KeyValueStore, cache_bytes: int = CACHE_BYTES
+    ) -> None:
+        """Read how far the store has applied its log. `cache_bytes` are for state and inboxes.
 
         Raises StoreError, CorruptTable, NewerFormat.
         """
         self._store = store
         self._partition = partition
         self._rows = BufferedRows(store)
+        self._states = SmallRanges(self._rows, STATE_BYTES_MAX, cache_bytes * 3 // 4)
+        self._inboxes = SmallRanges(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
+        """One range with all inboxes, so that it also knows of objects that were never used."""
         self.damage = self._rows.damage
         """Set when a read meets damage. The processor then replaces the store."""
         self.summaries = Summaries(self._rows)
@@ -108,11 +119,13 @@ class PartitionStore:
         self._index_is_unflushed = False
 
     @staticmethod
-    async def open(disk: Disk, partition: PartitionId, path: str | None = None) -> PartitionStore:
+    async def open(
+        disk: Disk, partition: PartitionId, path: str | None = None, cache_bytes: int = CACHE_BYTES
+    ) -> PartitionStore:
         """Open or create; blocks for a few fsyncs. Raises StoreError, CorruptTable, NewerFormat."""
         store = disk.open_store(path or store_path(partition), STORE_OPTIONS)
         try:
-            return PartitionStore(partition, store)
+            return PartitionStore(partition, store, cache_bytes)
         except BaseException:
             await store.close()
             raise
@@ -156,8 +169,15 @@ class PartitionStore:
         return self._whole(key, row) if row and is_split(key, row) else row
 
     def scan(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
+        is_inbox = start[:KIND_BYTES] == INBOX == end[:KIND_BYTES]
+        if is_inbox and (inboxes := self._inboxes.find(INBOX)) is not None:
+            return inboxes.scan(start, end, rows_max)
         rows = self._rows.scan(start, end, rows_max=rows_max)
         return [(key, self._whole(key, row) if is_split(key, row) else row) for key, row in rows]
+
+    def small_state(self, prefix: bytes) -> SmallRange | None:
+        """The state of the object with this prefix, until the next commit. None if it is large."""
+        return self._states.find(prefix)
 
     def _whole(self, key: bytes, row: bytes) -> bytes:
         return joined(key, row, self._rows.get(result_key(key)))
@@ -175,8 +195,11 @@ class PartitionStore:
         if self._rows.is_full:
             self.write()
         beside: dict[bytes, bytes | None] = {}
+        cached: list[tuple[bytes, bytes | None]] = []
         for key, row in transaction.changes.items():
-            if key[:KIND_BYTES] != INVOCATION:
+            if (kind := key[:KIND_BYTES]) != INVOCATION:
+                if kind in _CACHED:
+                    cached.append((key, row))
                 continue
             if key not in self._as_indexed:
                 self._as_indexed[key] = self.summaries.get(key)
@@ -186,7 +209,15 @@ class PartitionStore:
         changes = transaction.changes | beside if beside else transaction.changes
         for start, end in transaction.cleared:
             self._rows.clear(start, end)
+            if start[:KIND_BYTES] in _CACHED:
+                self._states.clear()
+                self._inboxes.clear()
         self._rows.change(changes, transaction.size_bytes)
+        for key, row in cached:
+            if key[:KIND_BYTES] == INBOX:
+                self._inboxes.changed(INBOX, key, row)
+            else:
+                self._states.changed(tables.owner_prefix_in(key), key, row)
         self._applied = applied
         self._unflushed_bytes += transaction.size_bytes
         for listener in self.commit_listeners:

@@ -339,9 +339,12 @@ class PartitionProcessor:
         others.
         """
         await self._prepare()
-        async with self._context.opening:
+        context = self._context
+        async with context.opening:
             await asyncio.sleep(OPENING_GAP_S)
-            store = await PartitionStore.open(self._context.disk, self._partition.id)
+            partitions = len(context.services.partition_table.value.partitions)
+            cache_bytes = context.state_cache_bytes // max(1, partitions)
+            store = await PartitionStore.open(context.disk, self._partition.id, None, cache_bytes)
         self._bootstrap.opened(store)
         return store
 

@@ -62,10 +62,10 @@ def entries_of(state: EagerState) -> dict[str, bytes]:
     return found
 
 
-def run(main: Callable[[Partition], Awaitable[None]]) -> None:
+def run(main: Callable[[Partition], Awaitable[None]], cache_bytes: int = 0) -> None:
     async def boot(loop: SimLoop) -> None:
         disk = SimDisk(SimMedium("node", loop.streams.stream("disk")), loop.boot("node"))
-        partition = Partition(await PartitionStore.open(disk, PartitionId(0)))
+        partition = Partition(await PartitionStore.open(disk, PartitionId(0), None, cache_bytes))
         await main(partition)
         assert not partition.store.commit_listeners
 
@@ -80,7 +80,8 @@ def small_pages(monkeypatch) -> None:
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("names", [None, tuple(NAMES[::2])], ids=["all", "named"])
 @pytest.mark.parametrize("limit_bytes", [1 << 30, 60], ids=["whole", "limited"])
-def test_the_copy_equals_the_stored_state(seed, names, limit_bytes) -> None:
+@pytest.mark.parametrize("cache_bytes", [0, 1 << 20], ids=["pages", "cached"])
+def test_the_copy_equals_the_stored_state(seed, names, limit_bytes, cache_bytes) -> None:
     """Goal: no entry is stale, and only a partial copy lacks entries. Method: random commits
     between the pages and after the last one.
     """
@@ -105,7 +106,7 @@ def test_the_copy_equals_the_stored_state(seed, names, limit_bytes) -> None:
             assert sum(len(name) + len(value) for name, value in found.items()) <= limit_bytes
             assert found == wanted or (state.is_partial and limit_bytes < 1 << 30)
 
-    run(main)
+    run(main, cache_bytes)
 
 
 @pytest.mark.parametrize(
