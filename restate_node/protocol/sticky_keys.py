@@ -6,8 +6,9 @@ there before it chooses again, as the sticky partitioner of a Kafka producer doe
 therefore share appends, syncs and transactions, however many partitions there are. Over time, all
 partitions of the node get the same share.
 
-Calls of handlers are spread over all partitions instead. Both avoid partitions that are
-unavailable.
+The call of a handler stays in the handler's partition while that has room: then neither the call
+nor its result needs the outbox. Otherwise it goes to any partition. All choices avoid partitions
+that are unavailable.
 
 Driven by `roles.http_ingress.submission` and `roles.worker.invoker.commands`.
 """
@@ -16,10 +17,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
+from functools import lru_cache
 from random import Random
 from typing import Final
 
 from restate_node.types.partition_keys import SERVICE_BUCKETS, partition_key_of_bucket
+from restate_node.types.partitions import KeyRange
 
 SERIES_PER_LIMIT: Final = 16
 """A node runs a limited number of invocations at a time. A series is this many times shorter, so
@@ -27,6 +30,7 @@ that slow calls do not wait on one node while others are idle.
 """
 SERIES_CALLS_MAX: Final = 64
 DRAWS_MAX: Final = 32
+RANGES_MAX: Final = 4096
 
 
 class Distance(IntEnum):
@@ -46,6 +50,18 @@ def available_key(service: str, distance: Callable[[int], Distance], rng: Random
             break
         key = _draw(service, rng)
     return key
+
+
+def key_within(service: str, keys: KeyRange, rng: Random) -> int | None:
+    """A random key of the service in that range. Of many partitions, some have none."""
+    within = _keys_within(service, keys)
+    return rng.choice(within) if within else None
+
+
+@lru_cache(maxsize=RANGES_MAX)
+def _keys_within(service: str, keys: KeyRange) -> tuple[int, ...]:
+    every = (partition_key_of_bucket(service, bucket) for bucket in range(SERVICE_BUCKETS))
+    return tuple(key for key in every if key in keys)
 
 
 class StickyKeys:

@@ -7,6 +7,7 @@ absent value in the protocol.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any, Final
 
 from restate_node.types.execution.attempts import (
@@ -57,6 +58,10 @@ _RANDOM_SEED_SINCE = 6
 _IDEMPOTENCY_KEY_SINCE = 7
 _SCOPE_SINCE = 7
 
+HINT_BYTES_MAX = 16
+HINTS_MAX = 1024
+_COMPLETION_ID = bytes([pb.ProposeRunCompletionAckMessage.COMPLETION_ID_FIELD_NUMBER << 3])
+
 frame_reader = FrameDecoder
 
 
@@ -103,8 +108,8 @@ def command_ack_frame(command_index: int) -> bytes:
 
 def run_ack_frame(completion: int) -> bytes:
     """The frame that confirms the stored result of a run (version 7)."""
-    message = pb.ProposeRunCompletionAckMessage(completion_id=completion)
-    return encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, message.SerializeToString())
+    payload = _COMPLETION_ID + varint(completion) if completion else b""
+    return encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, payload)
 
 
 def wants_ack(frame: ServiceFrame) -> bool:
@@ -163,8 +168,15 @@ def read_suspension(payload: bytes) -> AwaitPoint:
 
 
 def read_awaiting_on(payload: bytes) -> AwaitPoint:
-    """Decode the await point of a running handler."""
+    """Decode the await point of a running handler. Each step sends one, and most are alike."""
+    return (_known_hint if len(payload) <= HINT_BYTES_MAX else _hint)(payload)
+
+
+def _hint(payload: bytes) -> AwaitPoint:
     return _await_point(parse(pb.AwaitingOnMessage, payload).awaiting_on)
+
+
+_known_hint = lru_cache(maxsize=HINTS_MAX)(_hint)
 
 
 def read_run_proposal(payload: bytes) -> tuple[int, Entry]:

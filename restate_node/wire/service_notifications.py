@@ -26,21 +26,28 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_values import (
+    fields_with_value,
     parse,
     read_failure,
     read_invocation,
     tag_of,
+    varint,
     with_value,
     write_failure,
 )
 
+_VARINT_GOES_ON = 0x80
 _VALUE = tag_of(pb.NotificationTemplate.VALUE_FIELD_NUMBER)
+_COMPLETION_ID = bytes([pb.NotificationTemplate.COMPLETION_ID_FIELD_NUMBER << 3])
 
 
 def completion(kind: MessageType, completion: int, outcome: Outcome | None) -> Entry:
     """The completion of a command. `outcome` is None if there is no value: for a sleep, or for
     missing state or a missing promise.
     """
+    if type(outcome) is Success:  # Each step has one, and protobuf takes three times as long.
+        fields = _COMPLETION_ID + varint(completion)
+        return Entry(kind, fields_with_value(fields, _VALUE, outcome.value))
     message = pb.NotificationTemplate(completion_id=completion)
     return _with_outcome(kind, message, outcome)
 
@@ -71,6 +78,9 @@ def signal(signal: SignalIndex | SignalName, outcome: Outcome | None) -> Entry:
 
 def notification_id(entry: Entry) -> NotificationId:
     """The id of a notification. Raises MalformedMessage."""
+    payload = entry.payload
+    if payload[:1] == _COMPLETION_ID and len(payload) > 1 and payload[1] < _VARINT_GOES_ON:
+        return CompletionId(payload[1])  # without a copy of the value
     message = _read(entry)
     match message.WhichOneof("id"):
         case "completion_id":

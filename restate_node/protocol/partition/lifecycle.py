@@ -209,6 +209,7 @@ def notify(
     record, is_new = add_notification(machine, invocation, record, entry)
     if not is_new:
         return record
+    record = update(machine, invocation, record)
     if record.stage is Stage.INVOKED:
         counts = record.entries, record.commands
         machine.effects.append(Stored(invocation, record.run, *counts, (entry,)))
@@ -224,7 +225,9 @@ def notify(
 def add_notification(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
 ) -> tuple[InvocationRecord, bool]:
-    """Add it to the journal. A second copy is ignored, unless the notification is repeatable."""
+    """Add it to the journal. A second copy is ignored, unless the notification is repeatable. The
+    caller writes the record.
+    """
     identity = machine.codec.notification_id(entry)
     has_come = read_notification(machine.rows, invocation, identity) is not None
     if has_come and not is_repeatable(identity):
@@ -234,7 +237,7 @@ def add_notification(
         write_entry(invocation, index, entry, machine.now_ms),
         write_notification(invocation, identity, index),
     )
-    return update(machine, invocation, record, entries=index + 1), True
+    return replace(record, entries=index + 1), True
 
 
 def arrivals(

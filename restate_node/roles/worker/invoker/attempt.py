@@ -49,9 +49,10 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
     FailureBehavior,
 )
-from restate_node.types.execution.journal import AwaitPoint, Entry
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.large_values import Piece, Reference, new_reference
+from restate_node.types.partitions import KeyRange
 from restate_node.types.wal import (
     AttemptProgress,
     Completed,
@@ -67,6 +68,12 @@ record of its own, so that the log does not refuse it because of the entries bes
 """
 REPORT_ENTRIES_MAX: Final = 16
 """A replica applies a report in one go, and an entry, such as a call, takes up to 0.5 ms."""
+NEAR_CALLS_MAX: Final = 128
+"""Further calls of an attempt go to all partitions, so a large fan-out uses the whole cluster."""
+HELD_S: Final = 1.01
+"""No SDK waits until the beginning of a step is stored. So it waits so long for the step's result,
+and they share a record. Timeouts above a second are cheap.
+"""
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
@@ -122,6 +129,9 @@ class Attempt:
         self._exchange: Exchange | None = None
         self._sender: Sender | None = None
         self._acknowledge: list[int] = []
+        self._held: list[ProposedEntry] = []
+        """The beginnings of steps that are not reported yet."""
+        self._calls = 0
         self._last_activity = 0.0
         self._asked_to_suspend = False
         self._is_aborted = False
@@ -160,14 +170,18 @@ class Attempt:
                 return await self._refusal(response, exchange)
             return await self._listen(session, exchange)
         except ServiceError as error:
+            self._report_held()
             return self._why(error)
         except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
+            self._report_held()
             return _failure_of(error)
         finally:
             self._session = None
             if self._sender is not None:
                 self._sender.close()
             self._context.timeouts.cancel(self._look)
+            if self._held:
+                self._take_held()
             if self._exchange is not None and not self._is_over:
                 self._exchange.abort()
 
@@ -276,12 +290,35 @@ class Attempt:
                 end = Suspended(event.point, self._entries_read_at_suspension())
             else:
                 failure = event.failure
-        *pieces, last = in_pieces(entries)
+        if end is None and failure is None and self._holds(entries):
+            return None
+        *pieces, last = in_pieces(self._take_held() + entries if self._held else entries)
         for piece in pieces:
             self._report(piece, None)
         if last or end is not None:
             self._report(last, end)
         return Reported() if end is not None else failure
+
+    def _holds(self, entries: list[ProposedEntry]) -> bool:
+        """Hold them back if they only begin steps."""
+        if self._acknowledge or len(self._held) + len(entries) >= REPORT_ENTRIES_MAX:
+            return False
+        for entry in entries:
+            if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > PARSED_BYTES_MAX:
+                return False
+        if entries and not self._held:
+            self._context.timeouts.set(HELD_S, self._report_held)
+        self._held += entries
+        return True
+
+    def _take_held(self) -> list[ProposedEntry]:
+        self._context.timeouts.cancel(self._report_held)
+        held, self._held = self._held, []
+        return held
+
+    def _report_held(self) -> None:
+        if held := self._take_held():
+            self._report(tuple(held), None)
 
     def _report(self, entries: tuple[ProposedEntry, ...], end: RunEnd | None) -> None:
         run, pinned = self._run, None
@@ -300,8 +337,18 @@ class Attempt:
         if isinstance(meaning, Call):
             services, rng = self._context.services, self._context.rng
             schema = services.schema.value
-            callee = look_up(meaning, schema, services.defaults.value, services.distance, rng)
+            defaults, near = services.defaults.value, self._near(meaning)
+            callee = look_up(meaning, schema, defaults, services.distance, rng, near)
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
+
+    def _near(self, call: Call) -> KeyRange | None:
+        """Where the callee should run. The room that a partition has now says nothing about the
+        time of a delayed call.
+        """
+        self._calls += 1
+        if self._calls > NEAR_CALLS_MAX or (call.start_at_ms or 0) > self._context.clock.unix_ms():
+            return None
+        return self._context.log.keys_for(call.service)
 
     def _entries_read_at_suspension(self) -> int:
         """How many entries the SDK has certainly read. If the end of the request was sent, an SDK

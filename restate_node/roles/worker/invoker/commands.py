@@ -12,7 +12,7 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.sticky_keys import Distance, available_key
+from restate_node.protocol.sticky_keys import Distance, available_key, key_within
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import raw_id
@@ -27,6 +27,7 @@ from restate_node.types.execution.journal_commands import (
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import ServiceType, Target, TargetKind
+from restate_node.types.partitions import KeyRange
 from restate_node.types.wal import Callee
 
 
@@ -71,8 +72,11 @@ def look_up(
     defaults: HandlerDefaults,
     distance: Callable[[int], Distance],
     rng: Random,
+    near: KeyRange | None = None,
 ) -> Callee:
-    """Look up the target of a call in the schema. Raises CommandRefused."""
+    """Look up the target of a call in the schema. A call that may run anywhere gets one of the keys
+    `near`. Raises CommandRefused.
+    """
     resolved = schema.handler(call.service, call.handler, defaults)
     if resolved is None:
         text = f"{call.service}/{call.handler} is called, and was not found: register a deployment"
@@ -83,7 +87,7 @@ def look_up(
     target = Target(resolved.kind, call.service, call.handler, call.key, call.scope)
     if target.kind.is_keyed or target.scope is not None or call.idempotency_key:
         key = target.partition_key(call.idempotency_key, 0)
-    else:
+    elif near is None or (key := key_within(call.service, near, rng)) is None:
         key = available_key(call.service, distance, rng)
     identity = raw_id(key, target.known_uuid(call.idempotency_key) or rng.getrandbits(128) or 1)
     return Callee(identity, resolved.kind, resolved.retention())

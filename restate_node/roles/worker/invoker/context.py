@@ -32,7 +32,7 @@ from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import Piece
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
-from restate_node.types.partitions import PartitionTable
+from restate_node.types.partitions import KeyRange, PartitionTable
 from restate_node.types.wal import AttemptProgress, SendingRun
 
 
@@ -118,6 +118,10 @@ class RunLog(Protocol):
         """Write it; reports keep their order. `written` is called once, later: when it is in the
         log, or will never be. Raises RecordTooLarge.
         """
+        ...
+
+    def keys_for(self, service: str) -> KeyRange | None:
+        """The keys of the partition, if it has room for another invocation of that service."""
         ...
 
     @property

@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import Final
 
 from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
 from restate_node.protocol.invocation.slot_shares import Holder
@@ -28,6 +29,9 @@ from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types import metrics
 from restate_node.types.execution.invocations import RawInvocationId
+
+NEAR_RUNS_MAX: Final = 256
+"""A partition that runs more sends new callees to all partitions."""
 
 
 class Invoker:
@@ -72,6 +76,13 @@ class Invoker:
     def queued_count(self, service: str) -> int:
         """The number of runs of a service that wait for their turn."""
         return self._queue.size_of(service)
+
+    def has_room_for(self, service: str) -> bool:
+        """Whether a callee had better stay here. It must get a slot at once, or its callers, which
+        hold theirs, would starve it.
+        """
+        has_slot = self._slots.is_free_for(self._slots.holder(service))
+        return has_slot and len(self._runs) < NEAR_RUNS_MAX
 
     def is_full_for(self, service: str) -> bool:
         """Whether a new call would add to a backlog for which the node has no more memory."""

@@ -65,7 +65,7 @@ from restate_node.types.messages.invocations import (
     ReadRows,
     Rows,
 )
-from restate_node.types.partitions import Partition
+from restate_node.types.partitions import KeyRange, Partition
 
 
 class LeaderWork:
@@ -199,6 +199,11 @@ class LeaderWork:
             self._loop.call_soon(written)
         else:
             self._term.propose(partition_key_of_id(progress.invocation), progress, written)
+
+    def keys_for(self, service: str) -> KeyRange | None:
+        """See `RunLog`."""
+        has_room = self.invoker.has_room_for(service) and not self._context.disk_is_full()
+        return self._partition.key_range if has_room else None
 
     @property
     def takes_pieces(self) -> bool:
