@@ -23,8 +23,10 @@ from benchmarks.appending.plot import Point, draw
 from benchmarks.appending.report import print_table
 from benchmarks.appending.world import WorldFailed
 from benchmarks.calling.call_load import CallRound, call_for, caller_of
+from benchmarks.calling.duplex_service import duplex_service
 from benchmarks.calling.local_nodes import OUR_SERVER, local_nodes
 from benchmarks.calling.sleeping_service import sleeping_service
+from benchmarks.calling.workloads import WORKLOADS
 from benchmarks.common import processes
 from benchmarks.common.host import host_facts
 from benchmarks.common.workplace import workplace
@@ -70,46 +72,60 @@ async def _server(
     arguments: argparse.Namespace, command: Sequence[str]
 ) -> AsyncIterator[tuple[str, Sequence[int]]]:
     """The ingress and the processes of a server that has the benchmark's service."""
-    if command is OUR_SERVER and arguments.running:
-        ingress, admin = arguments.running
-        async with sleeping_service(*processes.free_ports(1)) as uri:
-            body = json.dumps({"uri": uri, "use_http_11": True}).encode()
-            with closing(caller_of(admin)) as caller:
-                status, answer = await caller.post("/deployments", body)
-            if status not in (200, 201):
-                raise WorldFailed(f"the registration got the status {status}: {answer[:200]!r}")
-            yield ingress, ()
-        return
-    with workplace("calls", None, keep=arguments.keep) as directory:
-        async with local_nodes(directory, arguments.nodes, command=command) as nodes:
-            yield f"http://127.0.0.1:{nodes.places[0].ingress_port}", nodes.process_ids
+    is_noop = arguments.workload == "noop"
+    serve = sleeping_service if is_noop else duplex_service
+    async with AsyncExitStack() as stack:
+        uri = await stack.enter_async_context(serve(*processes.free_ports(1)))
+        if command is OUR_SERVER and arguments.running:
+            await _register(arguments.running[1], uri, is_noop)
+            yield arguments.running[0], ()
+            return
+        directory = stack.enter_context(workplace("calls", None, keep=arguments.keep))
+        starting = local_nodes(directory, arguments.nodes, command=command)
+        nodes = await stack.enter_async_context(starting)
+        if not is_noop:
+            await _register(f"http://127.0.0.1:{nodes.places[0].admin_port}", uri, is_noop)
+        yield f"http://127.0.0.1:{nodes.places[0].ingress_port}", nodes.process_ids
+
+
+async def _register(admin: str, uri: str, is_http1: bool) -> None:
+    body = json.dumps({"uri": uri, "use_http_11": is_http1}).encode()
+    with closing(caller_of(admin)) as caller:
+        status, answer = await caller.post("/deployments", body)
+    if status not in (200, 201):
+        raise WorldFailed(f"the registration got the status {status}: {answer[:200]!r}")
 
 
 async def measure(arguments: argparse.Namespace) -> list[Case]:
     """Run all rounds, and print the progress."""
     cases = [Case(in_flight) for in_flight in arguments.in_flight]
+    workload = WORKLOADS[arguments.workload]
     servers = {"ours": OUR_SERVER} | ({"theirs": arguments.vs} if arguments.vs else {})
     for number in range(1, arguments.rounds + 1):
         async with AsyncExitStack() as stack:
             running: list[tuple[str, str, Sequence[int]]] = []
             for side, command in servers.items():
                 ingress, process_ids = await stack.enter_async_context(_server(arguments, command))
-                await call_for(WARM_UP_S, ingress, max(arguments.in_flight))
+                await call_for(WARM_UP_S, workload, ingress, max(arguments.in_flight))
                 running.append((side, ingress, process_ids))
             for case in cases:
                 # The speed of a machine changes within seconds, so no start lies between a pair.
                 for side, ingress, process_ids in running[:: 1 if number % 2 else -1]:
-                    found = await call_for(arguments.seconds, ingress, case.in_flight, process_ids)
+                    found = await call_for(
+                        arguments.seconds, workload, ingress, case.in_flight, process_ids
+                    )
                     getattr(case, side).append(found)
                     place = f"round {number}/{arguments.rounds}, {side}, {case.in_flight} in flight"
                     print(f"{place}: {found.calls_per_s:,.0f} calls/s", file=sys.stderr)
     return cases
 
 
-def as_table(cases: Sequence[Case]) -> Table:
+def as_table(cases: Sequence[Case], workload: str = "noop") -> Table:
     """Medians, with the lowest and the highest round."""
     titles = ("in flight", "server", *(title for title, _ in COLUMNS.values()))
-    table = Table(*titles, title="durable calls", caption=" · ".join(host_facts().values()))
+    table = Table(
+        *titles, title=f"durable calls: {workload}", caption=" · ".join(host_facts().values())
+    )
     for case in cases:
         for row in case.rows():
             table.add_row(*row)
@@ -130,7 +146,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments.json:
         print(json.dumps({"host": host_facts(), "cases": [asdict(case) for case in cases]}))
     else:
-        print_table(as_table(cases))
+        print_table(as_table(cases, arguments.workload))
     if arguments.plot:
         points = [
             Point(case.in_flight, median(one.calls_per_s for one in case.ours)) for case in cases
@@ -143,9 +159,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.calls",
-        description="Measures durable calls to a handler that returns at once.",
+        description="Measures durable calls: their rate, their latency and their processor time.",
     )
     add = parser.add_argument
+    add("--workload", choices=WORKLOADS, default="noop", help="what a call does (noop)")
     add("--nodes", type=int, default=1, help="nodes to start on this machine (1)")
     add("--in-flight", type=int, nargs="+", default=[1, 16, 64, 256], help="(1 16 64 256)")
     add("--seconds", type=float, default=3, help="length of one measurement (3)")

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from benchmarks.appending.world import WorldFailed
 from benchmarks.calling.http_caller import Caller
-from benchmarks.calling.local_nodes import NAP
+from benchmarks.calling.workloads import Workload
 from benchmarks.common.measurement import percentile
 from benchmarks.common.processes import processor_seconds
 
@@ -37,7 +37,11 @@ def caller_of(url: str) -> Caller:
 
 
 async def call_for(
-    seconds: float, ingress: str, in_flight: int, process_ids: Sequence[int] = ()
+    seconds: float,
+    workload: Workload,
+    ingress: str,
+    in_flight: int,
+    process_ids: Sequence[int] = (),
 ) -> CallRound:
     """Measure one round. Raises WorldFailed if a call fails."""
     latencies_ms: list[float] = []
@@ -46,7 +50,7 @@ async def call_for(
     async def work(caller: Caller) -> None:
         try:
             while (sent := perf_counter()) < began + seconds or not latencies_ms:
-                status, answer = await caller.post(NAP)
+                status, answer = await caller.post(workload.next_path(), workload.body)
                 if status != 200:
                     raise WorldFailed(f"a call got the status {status}: {answer[:200]!r}")
                 latencies_ms.append((perf_counter() - sent) * 1000)

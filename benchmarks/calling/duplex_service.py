@@ -1,0 +1,119 @@
+"""Serves the handlers of `workloads` over HTTP/2, in both directions at once.
+
+It is as much of HTTP/2 as a server needs who trusts its client, because a library would take as
+long as the node. It decodes no headers: the only request without a body is the discovery. No answer
+is larger than a frame or than the first window of a stream.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final, cast
+
+from benchmarks.calling.sleeping_service import HOST, VERSION
+from benchmarks.calling.workloads import MANIFEST, Attempt
+
+DATA, HEADERS, RESET, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
+END_STREAM = ACK = 1
+END_HEADERS: Final = 4
+PREFACE_BYTES: Final = 24
+FIRST_WINDOW_BYTES: Final = 65_535
+WINDOW_BYTES: Final = 1 << 30
+_HEAD: Final = struct.Struct(">IBI")
+
+
+@asynccontextmanager
+async def duplex_service(port: int) -> AsyncIterator[str]:
+    """Serve as long as the context lasts; gives the URI to register."""
+    transports: list[asyncio.Transport] = []
+    loop = asyncio.get_running_loop()
+    server = await loop.create_server(lambda: _Connection(transports), HOST, port)
+    try:
+        yield f"http://{HOST}:{port}/"
+    finally:
+        server.close()
+        for transport in transports:
+            transport.close()
+
+
+def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
+
+
+def _head(stream: int, content_type: str) -> bytes:
+    """In HPACK: the status 200, and a literal `content-type`."""
+    block = b"\x88\x0f\x10" + bytes([len(content_type)]) + content_type.encode()
+    return _frame(HEADERS, END_HEADERS, stream, block)
+
+
+class _Connection(asyncio.Protocol):
+    _transport: asyncio.Transport
+
+    def __init__(self, transports: list[asyncio.Transport]) -> None:
+        self._transports = transports
+        self._unread = b""
+        self._skipped = PREFACE_BYTES
+        self._attempts: dict[int, Attempt] = {}
+        self._unsent: deque[bytes] = deque()
+        self._window = FIRST_WINDOW_BYTES
+        self._received_bytes = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._transports.append(self._transport)
+        self._transport.write(_frame(SETTINGS, 0, 0, b""))
+        self._open_window(WINDOW_BYTES)
+
+    def data_received(self, data: bytes) -> None:
+        data, start = self._unread + data, self._skipped
+        while start + _HEAD.size <= len(data):
+            sized, flags, stream = _HEAD.unpack_from(data, start)
+            if (end := start + _HEAD.size + (sized >> 8)) > len(data):
+                break
+            self._take(sized & 0xFF, flags, stream, data[start + _HEAD.size : end])
+            start, self._skipped = end, 0
+        self._unread = data if self._skipped else data[start:]
+        self._send()
+
+    def _take(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if kind == DATA:
+            self._continue(stream, payload, bool(flags & END_STREAM))
+        elif kind == HEADERS and flags & END_STREAM:
+            self._unsent.append(_head(stream, "application/vnd.restate.endpointmanifest.v3+json"))
+            self._unsent.append(_frame(DATA, END_STREAM, stream, MANIFEST))
+        elif kind == HEADERS:
+            self._attempts[stream] = Attempt()
+            self._unsent.append(_head(stream, f"application/vnd.restate.invocation.v{VERSION}"))
+        elif kind == RESET:
+            self._attempts.pop(stream, None)
+        elif kind == WINDOW_UPDATE and stream == 0:
+            self._window += int.from_bytes(payload)
+        elif kind in (SETTINGS, PING) and not flags & ACK:
+            self._transport.write(_frame(kind, ACK, 0, payload if kind == PING else b""))
+
+    def _continue(self, stream: int, data: bytes, is_last: bool) -> None:
+        self._received_bytes += len(data)
+        if self._received_bytes > WINDOW_BYTES // 2:
+            self._open_window(self._received_bytes)
+            self._received_bytes = 0
+        if (attempt := self._attempts.get(stream)) and (out := attempt.receive(data, is_last)):
+            self._unsent.append(_frame(DATA, END_STREAM * attempt.has_ended, stream, out))
+            if attempt.has_ended:
+                del self._attempts[stream]
+
+    def _open_window(self, size_bytes: int) -> None:
+        self._transport.write(_frame(WINDOW_UPDATE, 0, 0, size_bytes.to_bytes(4)))
+
+    def _send(self) -> None:
+        frames: list[bytes] = []
+        while self._unsent:
+            size_bytes = len(self._unsent[0]) - _HEAD.size if self._unsent[0][3] == DATA else 0
+            if size_bytes > self._window:
+                break
+            self._window -= size_bytes
+            frames.append(self._unsent.popleft())
+        self._transport.write(b"".join(frames))
