@@ -7,7 +7,6 @@ The events have the same fields on all ports, and never contain a token or a pay
 
 from __future__ import annotations
 
-import re
 from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -33,11 +32,6 @@ def address_of(scope: Scope) -> str:
     """The address of the client, or `socket` for the unix socket."""
     client: tuple[str, int] | None = scope.get("client")
     return "socket" if client is None else client[0]
-
-
-def without_credentials(text: str) -> str:
-    """A URL without its user, password and query. Other texts stay."""
-    return re.sub(r"(?<=://)[^/]*@|\?.*", "", text) if "://" in text else text
 
 
 @dataclass(slots=True)

@@ -14,6 +14,7 @@ Pure. Driven by `runtime.real.services.connecting`.
 
 from __future__ import annotations
 
+import re
 from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -104,6 +105,11 @@ def _authorization(parts: SplitResult) -> str:
         return ""
     pair = b":".join(unquote_to_bytes(part or "") for part in (parts.username, parts.password))
     return f"Basic {b64encode(pair).decode()}"
+
+
+def without_credentials(text: str) -> str:
+    """A URL for logs and messages: without user, password and query. Other texts stay."""
+    return re.sub(r"(?<=://)[^/]*@|\?.*", "", text) if "://" in text else text
 
 
 def is_forbidden(address: str) -> bool:

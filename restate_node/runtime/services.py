@@ -38,6 +38,7 @@ from typing import Protocol, TypeAlias
 
 import msgspec
 
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.execution import schema as registered
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
@@ -130,7 +131,7 @@ class ServiceError(Exception):
     """An exchange failed. The message is one line and names the address and the cause."""
 
     def __init__(self, address: EndpointAddress, cause: FailureCause, detail: str) -> None:
-        super().__init__(f"{address.uri}: {detail}")
+        super().__init__(f"{without_credentials(address.uri)}: {detail}")
         self.address = address
         self.cause = cause
         self.detail = detail

@@ -191,6 +191,8 @@ def parse_destination(
     bucket, _, path = rest.partition("/")
     prefix = path.strip("/")
     is_key = not prefix or not {"", ".", ".."}.intersection(prefix.split("/"))
+    if (":" in bucket and "@" in rest) or re.search(r"[?&]sig=", rest):
+        raise ValueError(f"{option}: remove the credentials from the URL: see docs/backup.md")
     if scheme in BUCKET_SCHEMES and bucket and is_key:
         return BucketDestination(bucket, prefix, scheme)
     if scheme == "file" and not bucket and prefix and "\0" not in rest:

@@ -27,6 +27,10 @@ from tests.process.sdk_services import serve_here
 SECRET = "a secret of some length"
 
 
+def with_secrets(uri: str) -> str:
+    return uri.replace("//", "//me:private@") + "/?code=private"
+
+
 def events(node: NodeProcess, after: int = 0) -> list[str]:
     return [line.partition(" audit ")[2] for line in logged(node, "INFO  audit ")[after:]]
 
@@ -54,7 +58,7 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
     with running(tmp_path, write_tokens(tmp_path), f'cluster-secret = "{SECRET}"') as node:
         async with Client() as client:
             uri = serve_here(mirror, other)
-            wanted = {"uri": uri, "additional_headers": {"x-key": "private"}}
+            wanted = {"uri": with_secrets(uri), "additional_headers": {"x-key": "private"}}
             deployment = (await client.ask(node.admin, "POST /deployments", None, wanted)).json[
                 "id"
             ]

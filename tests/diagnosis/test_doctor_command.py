@@ -42,8 +42,12 @@ def test_one_diagnosis_in_all_places(tmp_path: Path) -> None:
         ctx.set("text", text)
         raise ValueError(f"cannot keep {text}")
 
-    keys = f'worker.invoker.additional-request-headers = {{ x-key = "{PRIVATE}" }}'
-    with cluster(tmp_path, 3, keys) as nodes:
+    keys = (
+        f'worker.invoker.additional-request-headers = {{ x-key = "{PRIVATE}" }}',
+        f'admin.advertised-address = "http://127.0.0.1:1/?key={PRIVATE}"',
+        f'backup.aws-access-key-id = "{PRIVATE}"',
+    )
+    with cluster(tmp_path, 3, *keys) as nodes:
         first, bundle = nodes[0], tmp_path / "bundle.json"
         be_healthy(first)
         assert first.ctl("status").out.endswith("\nVerdict: healthy\n")

@@ -10,6 +10,7 @@ from restate_node.runtime.service_addresses import (
     is_listed,
     parse_service_uri,
 )
+from restate_node.runtime.services import EndpointAddress, FailureCause, ServiceError
 
 
 @pytest.mark.parametrize(
@@ -88,3 +89,12 @@ def test_guard(address: str, forbidden: bool) -> None:
 def test_hosts_that_need_no_proxy(host: str, entries: list[str], listed: bool) -> None:
     """Goal: NO_PROXY means what it means to other programs. Method: a table."""
     assert is_listed(host, entries) is listed
+
+
+@pytest.mark.parametrize(
+    "uri", ["http://a/b", "http://me:word@a/b", "http://me:w@rd@a/b?code=word", "http://a/b?u=c@d"]
+)
+def test_failures_name_no_credentials(uri: str) -> None:
+    """Goal: logs, findings and callers get no secret of an address. How: a table."""
+    error = ServiceError(EndpointAddress(uri), FailureCause.REFUSED, "refused")
+    assert str(error) == "http://a/b: refused"

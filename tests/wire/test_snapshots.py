@@ -246,3 +246,11 @@ def test_bad_destinations(text: str) -> None:
     """Goal: the message names the option. How: destinations of neither supported kind."""
     with pytest.raises(ValueError, match=r"worker\.snapshots\.destination"):
         parse_destination(text)
+
+
+@pytest.mark.parametrize("text", ["s3://id:hush@b/p", "s3://id:hu/sh@b", "az://c/p?sv=1&sig=hush"])
+def test_a_destination_has_no_credentials(text: str) -> None:
+    """Goal: they would not work, and logs and findings show the destination. How: a table."""
+    with pytest.raises(ValueError, match="remove the credentials") as caught:
+        parse_destination(text)
+    assert "hu" not in str(caught.value)

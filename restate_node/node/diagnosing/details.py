@@ -11,10 +11,10 @@ from restate_node.types.options.settings import HIDDEN, Kind, walk
 
 
 async def read_details(live: LiveSettings, metrics_page: PageHandler) -> Details:
-    """Without secrets, and without the headers that the node sends."""
+    """Without secrets, the ids of access keys, and the headers that the node sends."""
     texts = option_texts(live.options)
     for key, about, value in walk(live.options):
-        if about.kind is Kind.HEADERS and value:
+        if value and (about.kind is Kind.HEADERS or key.endswith("access-key-id")):
             texts[key] = HIDDEN
     lines = (await metrics_page()).body.decode().splitlines()
     samples = tuple(line for line in lines if not line.startswith("#"))

@@ -17,6 +17,7 @@ from restate_node.protocol.diagnosis.shared_options import shared_option
 from restate_node.protocol.diagnosis.trends import DISK_SPANS_S, Trend, full_in_ms
 from restate_node.roles.log_server.service import LogServer, LogServerState
 from restate_node.runtime.ports import StoreError
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.diagnosis.facts import (
     Details,
     DiskFacts,
@@ -104,9 +105,9 @@ class OwnFacts:
 
 
 def option_texts(options: NodeOptions) -> dict[str, str]:
-    """All options without their secrets. The text of an unset one is empty."""
+    """All options without secrets, also those in URLs. The text of an unset one is empty."""
     return {
-        key: "" if value is None else render(about, value).strip('"')
+        key: "" if value is None else without_credentials(render(about, value).strip('"'))
         for key, about, value in walk(without_secrets(options))
     }
 

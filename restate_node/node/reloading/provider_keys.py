@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from restate_node.node.reloading.key_files import checked_key_set
 from restate_node.node.reloading.live_settings import LiveSettings, Settings
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
     EndpointAddress,
     HttpVersion,
@@ -66,9 +67,9 @@ class ProviderKeys:
                     break
 
     async def _refresh(self, options: JwtOptions) -> None:
-        self._live.lacks_key = False
+        self._live.lacks_key, url = False, options.jwks_url or ""
         try:
-            key_set = checked_key_set(options, await self._fetch(options.jwks_url or ""))
+            key_set = checked_key_set(options, await self._fetch(url))
         except (ServiceError, ValueError, TimeoutError) as error:
             reason = str(error) or f"no answer within {TIMEOUT_S:.0f} s"
             if self._failure is None:
@@ -80,7 +81,7 @@ class ProviderKeys:
         if is_new:
             self._live.apply(replace(settings, key_set=key_set))
         if is_new or self._failure is not None:
-            logger.info("keys of the identity provider fetched", url=options.jwks_url)
+            logger.info("keys of the identity provider fetched", url=without_credentials(url))
         self._failure = None
 
     async def _fetch(self, url: str) -> bytes:
@@ -96,7 +97,8 @@ class ProviderKeys:
         finally:
             await transport.close()
         if answer.head.status != 200:
-            raise ValueError(f"{url} has answered with the status {answer.head.status}")
+            status = answer.head.status
+            raise ValueError(f"{without_credentials(url)} has answered with the status {status}")
         return answer.body
 
 

@@ -19,10 +19,11 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import Message
 
-from restate_node.access.audit import TEXT_CHARACTERS_MAX, Change, audited, without_credentials
+from restate_node.access.audit import TEXT_CHARACTERS_MAX, Change, audited
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.control_plane.application import SENDER, RequestSender
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, UnaryHandler
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.messages.grpc_status import GrpcError
 

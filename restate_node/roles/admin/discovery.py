@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
     EndpointAddress,
     FailureCause,
@@ -87,8 +88,9 @@ async def discover(
     where = EndpointAddress(address.uri, address.version, address.assume_role_arn)
     answer = await _ask(transport, where, head)
     if not 200 <= answer.head.status < 300:
+        uri = without_credentials(address.uri)
         shown = answer.body[:SHOWN_BYTES_MAX].decode(errors="replace")
-        text = f"'{address.uri}' answered with status code {answer.head.status}: {shown}"
+        text = f"'{uri}' answered with status code {answer.head.status}: {shown}"
         raise DiscoveryFailed("META0003", text)
     content_type = answer.head.header("content-type")
     try:
@@ -126,7 +128,8 @@ async def _ask(transport: ServiceTransport, address: EndpointAddress, head: Requ
             code, hint = _other_version(address)
         raise DiscoveryFailed(code, f"error when calling {error}{hint}") from None
     except TimeoutError:
-        text = f"'{address.uri}' did not answer within {DISCOVERY_TIMEOUT_S:.0f} s"
+        uri = without_credentials(address.uri)
+        text = f"'{uri}' did not answer within {DISCOVERY_TIMEOUT_S:.0f} s"
         raise DiscoveryFailed("META0003", text) from None
 
 

@@ -28,6 +28,7 @@ from restate_node.protocol.schema_registration import (
 )
 from restate_node.roles.admin.discovery import DeploymentAddress, discover
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
@@ -196,7 +197,7 @@ class SchemaRegistry:
             logger.info(
                 "deployment registered",
                 deployment=deployment.id,
-                uri=deployment.uri,
+                uri=without_credentials(deployment.uri),
                 services=", ".join(sorted(deployment.services)),
                 is_new=outcome.is_new,
             )

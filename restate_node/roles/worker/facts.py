@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
-from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
@@ -19,6 +18,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.waiting_work import WaitingWork
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.ports import StoreError
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.diagnosis.facts import Failing, Progress, ReplicaFacts, WorkFacts
 from restate_node.types.ids import PartitionId
 
@@ -86,10 +86,7 @@ class WorkerFacts:
         )
 
     def _with_address(self, failing: Failing) -> Failing:
-        """Without credentials and query, which may be secret."""
         deployment = self._context.services.schema.value.deployment(failing.deployment)
         if deployment is None:
             return failing
-        parts = urlsplit(deployment.uri)
-        address = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="").geturl()
-        return replace(failing, address=address)
+        return replace(failing, address=without_credentials(deployment.uri))

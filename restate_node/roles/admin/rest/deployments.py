@@ -20,7 +20,6 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.access.audit import without_credentials
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import (
@@ -42,7 +41,7 @@ from restate_node.roles.admin.rest.views import (
     detailed_deployment_view,
     registration_view,
 )
-from restate_node.runtime.service_addresses import parse_service_uri
+from restate_node.runtime.service_addresses import parse_service_uri, without_credentials
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.access import AccessRole

@@ -20,6 +20,7 @@ from starlette.responses import Response
 
 from restate_node.roles.admin.rest.exchange import BODY_BYTES_MAX, RequestRefused, read_bytes
 from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
     RequestHead,
     ServiceError,
@@ -87,6 +88,7 @@ class Previews:
         return found
 
     async def _ask(self, deployment: Deployment, head: RequestHead, body: bytes) -> bytes:
+        uri = without_credentials(deployment.uri)
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 answer = await fetch(
@@ -99,10 +101,10 @@ class Previews:
         except ServiceError as error:
             reason = str(error)
         except TimeoutError:
-            reason = f"{deployment.uri} did not answer within {TIMEOUT_S:.0f} s"
+            reason = f"{uri} did not answer within {TIMEOUT_S:.0f} s"
         else:
             if 200 <= answer.head.status < 300:
                 return answer.body
             shown = answer.body[:SHOWN_BYTES_MAX].decode(errors="replace")
-            reason = f"{deployment.uri} answered with status code {answer.head.status}: {shown}"
+            reason = f"{uri} answered with status code {answer.head.status}: {shown}"
         raise RequestRefused(500, f"the service gave no preview: {reason}")

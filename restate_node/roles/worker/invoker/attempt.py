@@ -388,9 +388,7 @@ class Attempt:
         if not self._is_aborted:
             return AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE)
         waited_ms = self._destination.handler.abort_timeout_ms
-        text = (
-            f"{self._destination.deployment.uri} was silent for the abort timeout of {waited_ms} ms"
-        )
+        text = f"{self._destination.shown_uri} was silent for the abort timeout of {waited_ms} ms"
         return AttemptFailure(500, text, error_code=ErrorCode.ABORTED)
 
     # ------------------------------------------------------------ HTTP

@@ -49,7 +49,7 @@ class AttemptSpan:
         self._span.attributes = {
             **self._span.attributes,
             "restate.deployment.id": destination.deployment.id,
-            "restate.deployment.address": _SECRETS.sub("", destination.deployment.uri),
+            "restate.deployment.address": destination.shown_uri,
             "restate.deployment.service_protocol_version": destination.protocol_version,
         }
         return self._span.context.headers()

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 from restate_node.protocol.invocation.retry import BUSY, wait_asked_for_ms
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
     Headers,
     RequestHead,
@@ -70,6 +71,11 @@ class Destination:
         self._last_headers = tuple(deployment.additional_headers.items())
         self._accepted: ResponseHead | None = None
 
+    @property
+    def shown_uri(self) -> str:
+        """For failures and traces."""
+        return without_credentials(self.deployment.uri)
+
     def head(self, invocation: RawInvocationId, key: str = "", trace: Headers = ()) -> RequestHead:
         """The request. The key lets proxies route all calls of an object to one instance; the
         signature covers it. SDKs continue the trace in the spans of their handlers.
@@ -97,7 +103,7 @@ class Destination:
         shown = body[:BODY_SHOWN_MAX].decode("utf-8", "replace").strip()
         content_type = head.header("content-type") or "none"
         text = (
-            f"{self.deployment.uri} answered {head.status} with content type {content_type} "
+            f"{self.shown_uri} answered {head.status} with content type {content_type} "
             f"instead of 200 with {self.content_type}: {shown}"
         )
         code, error_code = ATTEMPT_FAILED, ErrorCode.PROTOCOL_VIOLATION
@@ -153,6 +159,7 @@ class Destinations:
         if pinned is not None and pinned.protocol_version <= deployment.protocol_version_max:
             version = pinned.protocol_version
         if version < max(PROTOCOL_VERSION_MIN, deployment.protocol_version_min):
-            text = f"{deployment.uri} and this server have no protocol version in common"
+            uri = without_credentials(deployment.uri)
+            text = f"{uri} and this server have no protocol version in common"
             return AttemptFailure(500, text, error_code=ErrorCode.NO_DEPLOYMENT)
         return Destination(deployment, handler, version, pins=pinned is None)
