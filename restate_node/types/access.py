@@ -3,9 +3,9 @@
     [[tokens]]
     name = "shop"
     hash = "sha256:9f86…"
-    roles = ["invoke"]
     services = ["Cart"]                 optional
     expires = 2030-01-31T00:00:00Z      optional
+    roles = ["invoke"]
 
 The file contains no token. A token has 256 random bits, so a fast hash without salt is enough.
 
@@ -160,11 +160,12 @@ def tokens_text(entries: Iterable[TokenEntry]) -> str:
 
 
 def _table(entry: TokenEntry) -> str:
-    values: dict[str, object] = {"name": entry.name, "hash": entry.hash, "roles": entry.roles}
+    """The required key `roles` comes last, so a token in a cut file cannot lose its limits."""
+    values: dict[str, object] = {"name": entry.name, "hash": entry.hash}
     if entry.services:
         values["services"] = entry.services
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
     if entry.expires_at_ms is not None:
         moment = datetime.fromtimestamp(entry.expires_at_ms // 1000, UTC)
         lines.append(f"expires = {moment.isoformat().replace('+00:00', 'Z')}")
-    return "\n".join(("[[tokens]]", *lines, ""))
+    return "\n".join(("[[tokens]]", *lines, f"roles = {json.dumps(entry.roles)}", ""))

@@ -99,6 +99,11 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
             await until(lambda: logged(node, "its last good version stays in use", "tokens.toml"))
             slip = await change(node, *base, 'auht.mode = "require"', event="not reloaded file=")
             assert "auht.mode" in slip and await gets(401) and await gets(200, "admin")
+            (tmp_path / "tokens.toml").write_text("")
+            cut = await change(node, *base, event="not reloaded file=")
+            assert "names no mode" in cut and await gets(401)
+            await until(lambda: logged(node, "its last good version stays in use", "it is empty"))
+            assert await gets(200, "admin")
             await change(node, *base, 'auth.mode = "require"', 'admin.auth-mode = "off"')
             assert (await client.ask(node.admin, "GET /version")).status == 200
             by_page = await client.ask(

@@ -70,6 +70,8 @@ class LoadedConfig:
     output: str | None = None
     path: str | None = None
     """The configuration file."""
+    given: frozenset[str] = frozenset()
+    """The keys that the file, a variable or a flag has set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +125,7 @@ def load_config(
     shown = complete if flags.shows_secrets else without_secrets(complete)
     output = toml_text(shown, _DUMP_HEADER) if flags.dump else None
     notices = tuple(_unused(sources))
-    return LoadedConfig(complete, warnings, notices, output, sources.path)
+    return LoadedConfig(complete, warnings, notices, output, sources.path, frozenset(given))
 
 
 # ---------------------------------------------------------------- reading

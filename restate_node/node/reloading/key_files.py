@@ -26,7 +26,7 @@ def key_set_file(options: NodeOptions) -> str | None:
     return options.auth.jwt.jwks_file if options.checks_tokens else None
 
 
-def read_tokens(options: NodeOptions) -> tuple[TokenEntry, ...]:
+def read_tokens(options: NodeOptions, *, may_be_blank: bool = True) -> tuple[TokenEntry, ...]:
     """Raises ConfigError."""
     if (path := tokens_file(options)) is None:
         return ()
@@ -36,7 +36,10 @@ def read_tokens(options: NodeOptions) -> tuple[TokenEntry, ...]:
             "`restatectl tokens create`"
         )
     with _reading("auth.tokens-file", path):
-        return parse_tokens(read_text(path))
+        text = read_text(path)
+        if not (may_be_blank or text.strip()):
+            raise ValueError("it is empty; to revoke all tokens, write `tokens = []`")
+        return parse_tokens(text)
 
 
 def read_key_set(options: NodeOptions) -> bytes:

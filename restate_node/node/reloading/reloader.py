@@ -16,6 +16,7 @@ import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, TypeVar
 
 import structlog
@@ -162,8 +163,13 @@ class Reloader:
             raise ConfigError("; ".join(problems))
         if wanted.log_filter != running.log_filter:
             warnings += parse_log_filter(wanted.log_filter)[1]
-        if warnings and _is_weaker(wanted, running):
-            raise ConfigError(f"it would lower the mode for tokens, and has a slip: {warnings[0]}")
+        for key in _lowered_modes(wanted, running):
+            if warnings:
+                raise ConfigError(
+                    f"it would lower the mode for tokens, and has a slip: {warnings[0]}"
+                )
+            if loaded.given.isdisjoint((key, "auth.mode")):  # as in a file that was cut
+                raise ConfigError('it names no mode: to switch tokens off, set auth.mode = "off"')
         for line in warnings:
             logger.warning("configuration has a slip", file=self._path, reason=line)
         if keys := restart_keys(started.options, loaded.options):
@@ -180,9 +186,10 @@ def _settings(options: NodeOptions, known: Settings) -> Settings:
         key_set_file(known.options),
         known.options.auth.jwt.algorithms,
     )
+    tokens = partial(read_tokens, options, may_be_blank=not known.tokens)
     return Settings(
         options,
-        _or_last_good(lambda: read_tokens(options), known.tokens if has_tokens else None),
+        _or_last_good(tokens, known.tokens if has_tokens else None),
         _or_last_good(lambda: read_key_set(options), known.key_set if has_keys else None),
     )
 
@@ -203,10 +210,11 @@ def _provider(options: NodeOptions) -> tuple[str, tuple[str, ...]] | None:
     return None if jwt.jwks_url is None else (jwt.jwks_url, jwt.algorithms)
 
 
-def _is_weaker(wanted: NodeOptions, running: NodeOptions) -> bool:
-    rank = list(AuthMode).index
-    pairs = zip(wanted.auth_modes, running.auth_modes, strict=True)
-    return any(rank(new) < rank(old) for new, old in pairs)
+def _lowered_modes(wanted: NodeOptions, running: NodeOptions) -> list[str]:
+    """The keys of the ports that would check less."""
+    rank, keys = list(AuthMode).index, ("admin.auth-mode", "ingress.auth-mode")
+    ports = zip(keys, wanted.auth_modes, running.auth_modes, strict=True)
+    return [key for key, new, old in ports if rank(new) < rank(old)]
 
 
 def _stamp(path: str) -> tuple[int, ...]:

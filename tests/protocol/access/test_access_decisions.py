@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -61,6 +62,15 @@ def test_broken_files(text: str, said: str) -> None:
     """Goal: a slip never widens a token. How: one slip in each file."""
     with pytest.raises(ValueError, match=said):
         parse_tokens(text)
+
+
+def test_a_cut_file_never_widens_a_token() -> None:
+    """Goal: services and expiry survive a copy that breaks off. How: cut at each character."""
+    text, found = tokens_text([SHOP]), set[tuple[TokenEntry, ...]]()
+    for length in range(len(text)):
+        with suppress(ValueError):
+            found.add(parse_tokens(text[:length]))
+    assert found == {(), (SHOP,)}
 
 
 def test_networks() -> None:
