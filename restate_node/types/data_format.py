@@ -73,6 +73,12 @@ def format_of(binary_version: str | None) -> int:
     return int(found[1]) if found else int(Format.FIRST)
 
 
+def release_of(binary_version: str | None) -> str:
+    """The release of a node, for people. Nodes of 0.2.0 call themselves 0.1.0."""
+    release = (binary_version or "0.1.0").partition("+")[0]
+    return "0.2.0" if (release, format_of(binary_version)) == ("0.1.0", 2) else release
+
+
 def objection(written: int, release: str | None = None) -> str | None:
     """Why a node of this release must not touch data of another release. None if it supports the
     format.

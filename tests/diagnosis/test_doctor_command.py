@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
+import shlex
 import urllib.request
 from pathlib import Path
 
 import pytest
 import restate
 
+from restate_node.ctl.__main__ import run as run_here
+from restate_node.protocol.diagnosis.judge import judge
 from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, diagnose, first_finding
 from tests.page.shop import cluster
 from tests.process.node_processes import NodeProcess, eventually, http, run
 from tests.process.sdk_services import serve_here
+from tests.protocol.diagnosis.test_judge import TABLE, changed
 
 pytestmark = pytest.mark.process
 
@@ -29,6 +33,13 @@ def test_without_a_cluster_it_cannot_tell(tmp_path: Path) -> None:
         (file := tmp_path / "bundle.json").write_bytes(content)
         outcome = run(["restatectl", "doctor", "--from", str(file)])
         assert (outcome.code, outcome.err.count("\n")) == (3, 1) and words in outcome.err
+
+
+def test_each_remedy_names_a_command_that_exists() -> None:
+    """Goal: remedies can be pasted. Method: those of the judge's table, with `--help`."""
+    commands = {one.remedy.command for row in TABLE for one in judge(changed(row[0])).findings}
+    ours = [words[1:] for words in map(shlex.split, commands) if words[0] == "restatectl"]
+    assert len(ours) > 15 and [words for words in ours if run_here([*words, "--help"])] == []
 
 
 def test_one_diagnosis_in_all_places(tmp_path: Path) -> None:

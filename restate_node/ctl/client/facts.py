@@ -25,7 +25,9 @@ from restate_node.wire.pb.methods import DiagnosisSvc
 FIRST_TIMEOUT_S: Final = 2.5
 DIRECT_TIMEOUT_S: Final = 1.0
 DETAILS_TIMEOUT_S: Final = 10.0
-UNSUPPORTED: Final = "its release cannot collect a diagnosis"
+UNSUPPORTED: Final = (
+    "it is not the port for nodes (5122 by default), or its release is before 0.3.0"
+)
 
 
 async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> ClusterFacts:

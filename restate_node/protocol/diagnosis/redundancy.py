@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import NO_OUTAGE, Situation
+from restate_node.protocol.diagnosis.situation import Situation, worst
 from restate_node.protocol.diagnosis.words import (
     by_number,
     counted,
@@ -144,16 +144,13 @@ def one_more_failure(situation: Situation) -> Iterator[Finding]:
         return
     if not (weak := situation.weak_points()):
         return
-    stopped = NO_OUTAGE
-    for outage in weak.values():
-        stopped |= outage
     servers, copies = _log_servers(situation), _copies(situation.layout.log_replication)
-    will_widen = bool(stopped.logs) and len(servers) > copies > 1
+    will_widen = any(outage.logs for outage in weak.values()) and len(servers) > copies > 1
     remedy = Remedy("Logs take further log servers by themselves. To wait, run", WAIT)
     yield Code.ONE_MORE_FAILURE.finding(
         Severity.WARNING if will_widen else Severity.NOTE,
         node_ids(weak),
-        f"Calls continue, but the loss of one node would stop {stopped}.",
+        f"Calls continue, but the loss of one node would stop {worst(weak.values())}.",
         situation.risks(),
         remedy if will_widen else _more_redundancy(situation),
     )

@@ -12,7 +12,7 @@ as a busy one.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -47,17 +47,15 @@ class Outage:
     def __bool__(self) -> bool:
         return self.metadata or bool(self.logs or self.partitions)
 
-    def __or__(self, other: Outage) -> Outage:
-        logs, partitions = self.logs | other.logs, self.partitions | other.partitions
-        return Outage(self.metadata or other.metadata, logs, partitions)
-
     def __str__(self) -> str:
         kinds = (("log", self.logs), ("partition", self.partitions))
         parts = [counted(len(numbers), noun) for noun, numbers in kinds if numbers]
         return listed(parts + ["the metadata store"] * self.metadata)
 
 
-NO_OUTAGE: Final = Outage(False, frozenset(), frozenset())
+def worst(outages: Iterable[Outage]) -> Outage | None:
+    """The one that stops the most."""
+    return max(outages, key=lambda o: (o.metadata, len(o.logs) + len(o.partitions)), default=None)
 
 
 class Situation:
@@ -149,9 +147,7 @@ class Situation:
             return self.effect_of(waiting)
         if self.outage.metadata:
             return "calls continue, but leaders cannot change and registrations fail"
-        stopped = NO_OUTAGE
-        for outage in self.weak_points().values():
-            stopped |= outage
+        stopped = worst(self.weak_points().values())
         return "calls continue" + (
             f", but one more failure would stop {stopped}" if stopped else ""
         )

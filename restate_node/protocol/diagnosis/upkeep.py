@@ -10,6 +10,7 @@ from restate_node.protocol.diagnosis.catalog import WAIT, Code
 from restate_node.protocol.diagnosis.shared_options import shared_option
 from restate_node.protocol.diagnosis.situation import Situation
 from restate_node.protocol.diagnosis.words import listed, node_ids, nodes_listed, numbered, span
+from restate_node.types.data_format import release_of
 from restate_node.types.diagnosis.facts import CertificateFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 from restate_node.types.ids import PlainNodeId
@@ -132,7 +133,7 @@ def options(situation: Situation) -> Iterator[Finding]:
 def releases(situation: Situation) -> Iterator[Finding]:
     """A note, so that `doctor --wait` can pace a rolling upgrade."""
     members = situation.members.items()
-    by_release = _by_value((n, (m.binary_version or "0.1.0").partition("+")[0]) for n, m in members)
+    by_release = _by_value((n, release_of(m.binary_version)) for n, m in members)
     if len(by_release) > 1:
         yield Code.MIXED_RELEASES.finding(
             Severity.NOTE,

@@ -20,7 +20,7 @@ from restate_node.protocol.diagnosis.words import (
 from restate_node.types.diagnosis.facts import Blame, Failing, HeldKey, WorkFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 
-PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.JOURNAL: 0, Blame.HANDLER: 10_000}
+PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.HANDLER: 10_000}
 """Shorter failures are what retries are for."""
 KEY_WAIT_MS_MAX: Final = 3_000
 HOLDER_NOTE_MS: Final = 30_000
@@ -36,8 +36,15 @@ def _work(situation: Situation) -> list[WorkFacts]:
 
 
 def _failing(situation: Situation, blame: Blame) -> list[Failing]:
-    retried = (one for work in _work(situation) for one in work.retried if one.blame is blame)
-    return [one for one in retried if one.for_ms >= PATIENCE_MS[blame]]
+    return [one for work in _work(situation) for one in work.retried if one.blame is blame]
+
+
+def _lasting(
+    situation: Situation, blame: Blame, key: Callable[[Failing], str]
+) -> list[list[Failing]]:
+    """The oldest decides for its group: a new leader counts the time from its own first attempt."""
+    groups = _groups(_failing(situation, blame), key)
+    return [group for group in groups if group[0].for_ms >= PATIENCE_MS[blame]]
 
 
 def _groups(all_: Iterable[Failing], key: Callable[[Failing], str]) -> list[list[Failing]]:
@@ -81,7 +88,7 @@ def _is_stopped(situation: Situation) -> bool:
 
 
 def deployments(situation: Situation) -> Iterator[Finding]:
-    for group in _groups(_failing(situation, Blame.DEPLOYMENT), lambda one: one.deployment):
+    for group in _lasting(situation, Blame.DEPLOYMENT, lambda one: one.deployment):
         first, handlers = group[0], sorted({one.handler for one in group})
         count = _count(group)
         yield Code.DEPLOYMENT_FAILS.finding(
@@ -110,7 +117,7 @@ def mismatches(situation: Situation) -> Iterator[Finding]:
 
 
 def handlers(situation: Situation) -> Iterator[Finding]:
-    for group in _groups(_failing(situation, Blame.HANDLER), lambda one: one.handler):
+    for group in _lasting(situation, Blame.HANDLER, lambda one: one.handler):
         first, count = group[0], _count(group)
         yield Code.HANDLER_FAILS.finding(
             Severity.WARNING,
@@ -134,8 +141,17 @@ def paused(situation: Situation) -> Iterator[Finding]:
             f"{counted(count, 'invocation')} of {first.handler} {by_number(count, 'is', 'are')} "
             f"paused {cause}: callers wait.",
             (f"{one.example} has been paused for {span(one.for_ms)}" for one in group),
-            Remedy("When the cause is gone, run", f"restate invocations resume {first.handler}"),
+            _resumption(first, count),
         )
+
+
+def _resumption(first: Failing, count: int) -> Remedy:
+    """`restate` would take the handler of an object for a key, so this names only the service."""
+    action, service = "When the cause is gone, run", first.handler.partition("/")[0]
+    if count == 1:
+        return Remedy(action, f"restate invocations resume {first.example}")
+    risk = f"It concerns all handlers of {service}. It lists the invocations, and asks first."
+    return Remedy(action, f"restate invocations resume {service}", risk)
 
 
 def held_keys(situation: Situation) -> Iterator[Finding]:

@@ -14,6 +14,7 @@ import msgspec
 from restate_node.protocol.diagnosis.backups import backup_of
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterState, NodeEntry
+from restate_node.types.data_format import release_of
 from restate_node.types.diagnosis.facts import ClusterFacts, NodeFacts
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment
@@ -55,7 +56,7 @@ def _node(node: Node, entry: NodeEntry | None) -> dict[str, Any]:
         "id": node.id,
         "name": node.name,
         "address": node.address,
-        "version": node.binary_version,
+        "release": release_of(node.binary_version),
         "roles": sorted(role.value for role in node.roles),
         "storage_state": node.storage_state.value,
         "worker_state": node.worker_state.value,

@@ -138,7 +138,7 @@ function machinesCard() {
     null,
     table(session.cluster.nodes.toSorted(byName), [
       ["Node", (node) => [h("strong", node.name), h("small", node.address)]],
-      ["Release", ({ version }) => (version ?? "0.1.0").split("+")[0]],
+      ["Release", (node) => node.release],
       ["Metadata", ofRole("metadata-server", (node) => VOTES[node.vote] ?? node.metadata_state)],
       ["Log server", ofRole("log-server", (node) => node.storage_state)],
       ["Worker", ofRole("worker", (node) => node.worker_state)],
