@@ -122,7 +122,8 @@ def main(directory: Path | None = None) -> None:
         for name, view in stage(node, page).items():
             take(name, view)
         last.kill()
-        take("dead-node", View("cluster", "is down"))
+        page.get_by_text("is down: calls continue").wait_for()
+        take("dead-node", View("cluster", "4 calls wait"))
 
 
 if __name__ == "__main__":
