@@ -34,6 +34,7 @@ from restate_node.wire.storage_codec import (
     decode_object,
     decode_shape,
     encode_changed,
+    encode_shape,
     u64,
 )
 
@@ -76,7 +77,12 @@ class _NodesConfiguration(msgspec.Struct):
     modified_at: U63 | UnsetType | None = UNSET
     features: list[str] = msgspec.field(default_factory=list[str])
     held_since_ms: U63 | UnsetType = UNSET
+    """0 after a release, because a missing field means no change (`with_dropped_fields`)."""
     restored_from: int | UnsetType = UNSET
+
+
+class _Hold(msgspec.Struct):
+    held_since_ms: U63 | UnsetType = UNSET
 
 
 class _Release(msgspec.Struct):
@@ -117,6 +123,8 @@ def _newer_release(data: bytes) -> str | None:
 
 def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
     """Encode as a JSON frame, with the unknown fields of its origin."""
+    origin = configuration.origin
+    was_held = origin is not None and decode_shape(origin, _Hold).held_since_ms is not UNSET
     return encode_changed(
         _NodesConfiguration(
             version=configuration.version,
@@ -126,11 +134,28 @@ def encode_nodes_configuration(configuration: NodesConfiguration) -> bytes:
             name_lookup=dict(configuration.name_lookup),
             modified_at=UNSET if configuration.modified_at is None else configuration.modified_at,
             features=list(configuration.features),
-            held_since_ms=configuration.held_since_ms or UNSET,
+            held_since_ms=configuration.held_since_ms or (0 if was_held else UNSET),
             restored_from=configuration.restored_from or UNSET,
         ),
-        configuration.origin,
+        origin,
     )
+
+
+def with_dropped_fields(edited: bytes, stored: bytes) -> bytes:
+    """Add the fields that a tool has dropped because it does not know them, as the `restatectl` of
+    Restate and that of release 0.1.0 do. Raises CodecError.
+    """
+    new, old = (decode_shape(blob, _NodesConfiguration) for blob in (edited, stored))
+    before = encode_shape(new)
+    if new.held_since_ms is UNSET:
+        new.held_since_ms = old.held_since_ms
+    if new.restored_from is UNSET:
+        new.restored_from = old.restored_from
+    former = {number: entry.node for number, entry in old.nodes if isinstance(entry, _Entry)}
+    for number, entry in new.nodes:
+        if isinstance(entry, _Entry) and entry.node.stores_generation is UNSET and number in former:
+            entry.node.stores_generation = former[number].stores_generation
+    return edited if encode_shape(new) == before else encode_changed(new, edited)
 
 
 def _build(shape: _NodesConfiguration, origin: bytes) -> NodesConfiguration:

@@ -10,7 +10,7 @@ compare status codes and parts of the texts, so both are part of the interface.
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, assert_never
 
 from google.protobuf.empty_pb2 import Empty
@@ -48,6 +48,7 @@ from restate_node.types.messages.metadata import (
     VersionFound,
 )
 from restate_node.types.metadata_kv import (
+    NODES_CONFIGURATION_KEY,
     Delete,
     DoesNotExist,
     Done,
@@ -63,7 +64,7 @@ from restate_node.types.metadata_kv import (
     VersionedValue,
     request_ids,
 )
-from restate_node.wire.nodes import decode_nodes_configuration
+from restate_node.wire.nodes import decode_nodes_configuration, with_dropped_fields
 from restate_node.wire.pb import common_pb2, metadata_pb2
 from restate_node.wire.pb import metadata_proxy_svc_pb2 as proxy_pb2
 from restate_node.wire.pb import metadata_server_svc_pb2 as server_pb2
@@ -226,9 +227,16 @@ class MetadataProxyHandlers:
         return proxy_pb2.GetVersionResponse(version=_version_to_pb(version))
 
     async def put(self, request: proxy_pb2.PutRequest) -> Empty:
-        """Write a value. With a precondition, a retry is safe."""
+        """Write a value. With a precondition, a retry is safe. A tool that does not know the hold
+        cannot end it.
+        """
         value, precondition = _value_of(request), _precondition_of(request)
         with _store_errors():
+            is_nodes = request.key == NODES_CONFIGURATION_KEY
+            if is_nodes and (stored := await self._client.get(request.key)) is not None:
+                with suppress(CodecError):
+                    data = with_dropped_fields(value.data, stored.data)
+                    value = VersionedValue(value.version, data)
             await self._client.put(request.key, value, precondition)
         return Empty()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -14,6 +15,8 @@ from restate_node.roles.metadata_server.control_plane import (
 )
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
+from restate_node.types.nodes import NodesConfiguration
+from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.pb import common_pb2, metadata_pb2
 from restate_node.wire.pb import metadata_proxy_svc_pb2 as proxy_pb2
 from restate_node.wire.pb import metadata_server_svc_pb2 as server_pb2
@@ -79,6 +82,35 @@ def test_proxy_puts_gets_and_deletes() -> None:
         assert found.version.value == 4
         await proxy.delete(proxy_pb2.DeleteRequest(key="", precondition=matches(4)))
         assert not (await proxy.get_version(proxy_pb2.GetRequest(key=""))).HasField("version")
+
+    on_one_node(test)
+
+
+def test_a_tool_that_drops_our_fields_changes_none_of_them() -> None:
+    """Goal: only a release ends a hold. Method: write the nodes as Restate's restatectl does."""
+
+    def foreign(nodes: NodesConfiguration) -> NodesConfiguration:
+        plain = nodes.edited(nodes.nodes, lambda node: replace(node, stores_generation=0))
+        return replace(plain.held(None), restored_from=None, origin=None, features=("edited",))
+
+    def restored(nodes: NodesConfiguration) -> NodesConfiguration:
+        used = nodes.edited(nodes.nodes, lambda node: replace(node, stores_generation=1))
+        return replace(used.held(5), restored_from=7)
+
+    async def test(_: World, machine: Machine) -> None:
+        proxy, seen = MetadataProxyHandlers(machine.client), []
+        nodes = decode_nodes_configuration((await machine.client.get("nodes_config")).data)
+        for edit in (restored, foreign, lambda nodes: nodes.held(None), foreign):
+            value = versioned(nodes.version + 1)
+            value.bytes = encode_nodes_configuration(edit(nodes))
+            await proxy.put(
+                proxy_pb2.PutRequest(key="nodes_config", value=value, precondition=NONE)
+            )
+            nodes = decode_nodes_configuration((await machine.client.get("nodes_config")).data)
+            generation = nodes.members()[0].stores_generation
+            seen.append((nodes.held_since_ms, nodes.restored_from, generation))
+        assert seen == [(5, 7, 1), (5, 7, 1), (None, 7, 1), (None, 7, 1)]
+        assert nodes.features == ("edited",)
 
     on_one_node(test)
 
