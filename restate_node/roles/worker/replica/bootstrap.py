@@ -82,6 +82,8 @@ class Bootstrap:
         """The last record of the trim gap: the log begins after it."""
         self._defect: Defect | None = None
         self.rebuilds = 0
+        self.is_empty = False
+        """The store had no record when it was opened, so a trim gap is no surprise."""
 
     def explain(self, gap: TrimGapEncountered) -> Exception:
         """Remember the gap. Returns the error that names what is missing."""
@@ -127,6 +129,7 @@ class Bootstrap:
 
     def opened(self, store: PartitionStore) -> None:
         """Forget the trim gap if the store has reached the end of it."""
+        self.is_empty = not store.applied
         if self._target is not None and store.applied >= self._target:
             self._target = None
 

@@ -399,6 +399,8 @@ class PartitionProcessor:
         elif isinstance(cause, GapNotBridged):
             log.warning(str(cause), advice=cause.advice)
             self._problem = f"{cause} To go on, {cause.advice}"
+        elif isinstance(cause, TrimGapEncountered) and self._bootstrap.is_empty:
+            log.info("new replica needs a copy of the store", log_begins_after=cause.last)
         elif parked or isinstance(cause, StoreError | TrimGapEncountered):
             log.warning("processor paused", reason=str(cause))
         elif isinstance(cause, RecordNotApplied):
