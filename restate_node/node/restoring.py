@@ -93,7 +93,7 @@ class Restorer:
         while True:
             try:
                 async with aclosing(self._archive(url)) as archive:
-                    claim, _ = await archive.claim()
+                    claim = (await archive.claim()).claim
                 has_backup = (
                     claim is not None and claim.cluster_name == self._node.options.cluster_name
                 )
@@ -162,8 +162,6 @@ class Restorer:
         replication = wanted or replication_for(node.options.default_replication, copies, nodes)
         if replication.copies < copies:
             restored.warnings.append(f"the former cluster had {copies} copies of its data")
-        if replication.copies > nodes:
-            restored.warnings.append(f"the cluster works only with {replication.copies} nodes")
         summary = RestoreSummary(
             order=order,
             cluster_name=catalog.claim.cluster_name,
@@ -183,7 +181,9 @@ class Restorer:
         return summary
 
     async def _wait_for_nodes(self, order: RestoreOrder, copies: int) -> ReplicationProperty | None:
-        """Give nodes that start together time to meet. Returns the replication of the order."""
+        """Give nodes that start together time to meet. Returns the replication of the order.
+        Raises BackupError if the cluster could not start with these nodes.
+        """
         node = self._node
         try:
             wanted = (
@@ -192,15 +192,17 @@ class Restorer:
         except ValueError as error:
             raise BackupError(str(error)) from None
         listed = len(set(node.options.metadata_client.addresses))
-        expected = min(copies, listed) if wanted is None else wanted.copies
+        needed = wanted or node.options.default_replication
+        expected = max(needed.copies, min(copies, listed) if wanted is None else 0)
         for _ in range(NODES_LOOKS_MAX):
             if node.forming.nodes_known >= expected:
                 break
             await asyncio.sleep(NODES_LOOK_S)
-        if wanted is not None and wanted.copies > (known := node.forming.nodes_known):
+        if needed.copies > (known := node.forming.nodes_known):
+            option = "default-replication" if node.options.restore_from else "--replication"
             raise BackupError(
-                f"replication {wanted} needs {wanted.copies} nodes, and this node has met "
-                f"{known - 1} others: start them first"
+                f"replication {needed} needs {needed.copies} nodes, and this node has met "
+                f"{known - 1} others: start them first, or set {option} to {known}"
             )
         return wanted
 
@@ -247,16 +249,19 @@ class Restorer:
         node = self._node
         if node.forming.is_founding or node.cache.nodes.value.restored_from is not None:
             await node.ready.until(bool)
-        nodes = node.cache.nodes.value
+        nodes, summary = node.cache.nodes.value, None
         if nodes.restored_from is not None:
             with suppress(MetadataError):
                 summary = await self._stored_summary()
-                if summary and (summary.order, summary.held_since_ms) == (
-                    order,
-                    nodes.held_since_ms,
-                ):
-                    return summary
-        raise BackupError(HAS_CLUSTER)
+        if summary is None or summary.held_since_ms != nodes.held_since_ms:
+            raise BackupError(HAS_CLUSTER)
+        if summary.order != order:  # As with '10m ago', which is another time in each run.
+            raise BackupError(
+                f"an earlier command has restored {summary.order.source} as of "
+                f"{moment_text(summary.restored_ms)}, and nothing was changed now: run `restatectl "
+                "release` to use that cluster, or restore to nodes with empty data directories"
+            )
+        return summary
 
     async def _stored_summary(self) -> RestoreSummary | None:
         found = await self._node.client.get(metadata_keys.RESTORE_KEY)

@@ -12,6 +12,7 @@ import pytest
 
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.roles.worker.backup.catalog import find_catalog
+from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.substitution import substituted
@@ -22,7 +23,7 @@ from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.types.backups import BackupError, Progress
 from restate_node.types.execution.schema import Schema
 from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
-from restate_node.types.moments import parse_moment_ms
+from restate_node.types.moments import moment_text, parse_moment_ms
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import encode_schema
 
@@ -168,6 +169,65 @@ async def test_a_damaged_full_backup_is_replaced_by_an_earlier_one(case: Case) -
     assert "no earlier full backup can replace it" in await case.refusal(new := case.new())
     case.bucket.objects[first] = content
     assert damaged in (await case.restored(new, NEWEST, inf)).warnings[0]
+
+
+@simulated
+async def test_either_file_of_the_claim_is_enough(case: Case) -> None:
+    """Goal: the cluster mends them. Without it, verify names the file, new nodes still wait, and
+    the restore works.
+    """
+    await case.begin(partitions=1)
+    objects, (copy, claim) = case.bucket.objects, case.keys("/claim")
+    for key in (copy, claim):
+        objects[key] = objects[key][:-9]
+        assert f"{key} is damaged" in (await case.problems(case.old))[0]
+        await case.take_full(case.old)
+        assert await case.problems(case.old) == []
+    await case.transfer(case.old)
+    case.old.lose()
+    del objects[claim]
+    new = case.new()
+    await until(lambda: case.has_logged("has a backup of this cluster"), "the advice")
+    assert f"{claim} is missing" in (await case.restored(new, NEWEST, inf)).warnings[0]
+
+
+@simulated
+async def test_a_damaged_schema_or_rule_book(case: Case) -> None:
+    """Goal: an earlier full backup has the same version. For a newer one, the error has a time."""
+    await case.begin(partitions=1)
+    await case.transfer(case.old)
+    await case.take_full(case.old)
+    renewed = case.keys("/metadata/")[-2:]
+    good_ms = await case.transfer(case.old)
+    await case.old.update(SCHEMA_KEY, lambda _: encode_schema(Schema(2)))
+    await until(lambda: case.keys("-schema-2-"), "the upload")
+    await asyncio.sleep(1)
+    case.old.lose()
+    for key in (*renewed, *case.keys("-schema-2-")):
+        del case.bucket.objects[key]
+    reason = await case.refusal(new := case.new())
+    order = RestoreOrder(URL, parse_moment_ms(reason.split("--to-time ")[1].split()[0], 0))
+    summary = await case.restored(new, order, good_ms)
+    assert summary.outlook.deployments == 1 and "an earlier full backup" in summary.warnings[0]
+
+
+@simulated
+async def test_too_few_nodes_and_another_order(case: Case) -> None:
+    """Goal: a restore founds no cluster that cannot start, and another order learns of the first
+    one. Method: one of two nodes is down at first. New replicas warn of no trim gap.
+    """
+    await case.begin(partitions=1)
+    at_ms = await case.transfer(case.old)
+    case.old.lose()
+    new = case.site(SiteOptions(("m1", "m2"), backup=RARELY), beside=case.old)
+    new.world.crash("m2", Death.POWER_LOST)
+    assert "start them first, or set --replication to 1" in await case.refusal(new)
+    new.world.start("m2")
+    await new.restore(RestoreOrder(URL, at_ms))
+    await until(lambda: new.has_replicas(2), "the replicas")
+    assert case.has_logged("needs a copy of the store") and not case.has_logged("trim gap")
+    with pytest.raises(BackupError, match=f"has restored {URL} as of {moment_text(at_ms)}"):
+        await new.restore(RestoreOrder(URL, at_ms + 1))
 
 
 @simulated

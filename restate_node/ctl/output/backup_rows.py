@@ -13,7 +13,7 @@ from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.columns import Column, Columns
 from restate_node.ctl.output.progress import Progress
 from restate_node.ctl.output.render import Block, Json, Report, size_text
-from restate_node.ctl.output.times import compact
+from restate_node.ctl.output.times import compact, spoken
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.messages.backups import (
     Expiry,
@@ -180,10 +180,12 @@ def restore_report(summary: RestoreSummary) -> Report:
     was = f" (before: {summary.former_partitions})" * (
         summary.former_partitions != summary.partitions
     )
+    age = spoken(max(0, summary.held_since_ms - summary.restored_ms))
     busiest = sorted(outlook.running.items(), key=lambda item: (-item[1], item[0]))
     lines = (
         f"{'Would restore' if is_dry_run else 'Restored'} cluster {summary.cluster_name} as of "
         f"{moment_text(summary.restored_ms)}",
+        f"  that is {age} before this restore: it has nothing that happened later",
         f"  from full backup {summary.full_backup} and {summary.records} records",
         f"  {summary.partitions} partitions{was}, replication {summary.replication}, "
         f"{outlook.deployments} deployments",

@@ -27,7 +27,10 @@ def decide_claim(
     if found.fingerprint == own.fingerprint:
         return found
     if own.fingerprint in found.former:
-        return "a cluster that was restored from this one has taken it over: stop this cluster"
+        return (
+            "a cluster that was restored from this one has taken it over: stop this cluster, or "
+            "choose another backup.destination"
+        )
     if restored_from not in found.histories:
         return (
             f"it has the backup of another cluster named {found.cluster_name!r}: choose another "

@@ -4,7 +4,9 @@
     restorable     ├───────────────┤          ├──────────────┤
     horizon                     ▲                                  A may go; B restores the horizon
 
-Invariant: an expiry keeps every restorable time from the horizon on, and the newest full backup.
+Invariant: an expiry keeps every restorable time from the horizon on, and the newest full backup. It
+keeps all of a former history until the restore has passed the horizon, too: the restored time may
+turn out to be the wrong one.
 """
 
 from __future__ import annotations
@@ -54,6 +56,12 @@ class Catalog:
     """Why a full backup is not among the bases."""
     damaged_end: str | None = None
     """Why the newest base does not reach the last increment of its history."""
+    damaged_claim: str | None = None
+    """What is wrong with the claim or with its copy. The other one is enough."""
+
+    @property
+    def damages(self) -> list[str]:
+        return list(filter(None, (self.damaged_claim, *self.damaged_fulls, self.damaged_end)))
 
     @property
     def current(self) -> Base | None:
@@ -86,7 +94,8 @@ class Catalog:
             reason = self.damaged_fulls[0] if self.damaged_fulls else "none was completed yet"
             raise BackupError(f"there is no full backup to restore: {reason}")
         if at_ms is None and self.damaged_end is not None:
-            raise BackupError(f"{self.damaged_end}; {advice_to_stop_at(self.bases[-1].end)}")
+            advice = advice_to_stop_at(self.bases[-1].times.to_ms)
+            raise BackupError(f"{self.damaged_end}; {advice}")
         fitting = [
             base
             for base in reversed(self.bases)
@@ -102,7 +111,15 @@ class Catalog:
 def expired(bases: Sequence[Base], horizon_ms: int) -> list[Base]:
     """The bases that no time from the horizon on needs."""
 
+    replaced_ms = {
+        base.full.fingerprint: following.full.at_ms
+        for base, following in pairwise(bases)
+        if base.full.fingerprint != following.full.fingerprint
+    }
+
     def is_needed(base: Base, following: Base) -> bool:
+        if replaced_ms.get(base.full.fingerprint, horizon_ms) > horizon_ms:
+            return True
         if following.series == base.series:
             return following.full.at_ms > horizon_ms and base.times.to_ms >= horizon_ms
         return base.times.to_ms >= horizon_ms
@@ -110,9 +127,9 @@ def expired(bases: Sequence[Base], horizon_ms: int) -> list[Base]:
     return [base for base, following in pairwise(bases) if not is_needed(base, following)]
 
 
-def advice_to_stop_at(last_good: Increment) -> str:
-    """How to restore a backup that is damaged after this increment."""
-    return f"--to-time {moment_text(last_good.complete_ms)} restores what is before that"
+def advice_to_stop_at(last_good_ms: int) -> str:
+    """How to restore a backup that is damaged after this time."""
+    return f"--to-time {moment_text(last_good_ms)} restores what is before that"
 
 
 def range_text(times: TimeRange) -> str:

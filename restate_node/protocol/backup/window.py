@@ -43,8 +43,9 @@ class Window:
             self._floor = {} if self.last is None else self.last.positions
             self._anchor = increment
         self.last = increment
-        self.schemas |= {one.version: one for one in increment.schemas}
-        self.rule_books |= {one.version: one for one in increment.rule_books}
+        # The first file of a version counts, so each full backup has one of its own.
+        self.schemas = {one.version: one for one in increment.schemas} | self.schemas
+        self.rule_books = {one.version: one for one in increment.rule_books} | self.rule_books
 
     @property
     def is_anchored(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from restate_node.protocol.backup.claims import decide_claim
 from restate_node.protocol.backup.founding import replication_for
@@ -96,6 +97,14 @@ def test_expiry_keeps_every_time_from_the_horizon_on(horizon_ms: int) -> None:
     assert restorable(kept) == restorable(list(BASES))
     assert kept[-1] == BASES[-1]
     assert len(kept) == 1 or restorable(kept[1:]) != restorable(kept)
+
+
+def test_a_former_history_outlives_its_restore_by_the_retention() -> None:
+    """Goal: after a restore of an old backup to the wrong time, the right one is still there."""
+    new = base(50, 60)
+    bases = [*BASES, Base(replace(new.full, fingerprint=9), new.end)]
+    assert expired(bases, new.full.at_ms - 1) == []
+    assert expired(bases, new.full.at_ms) == list(BASES)
 
 
 @pytest.mark.parametrize(

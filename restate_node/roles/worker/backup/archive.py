@@ -1,6 +1,6 @@
 """The files of the backups at one destination.
 
-    claim.json                                  the cluster that may write here
+    claim.json, claim-copy.json                 the cluster that may write here, and its histories
     <fingerprint>/increments/<number>.json      Increment
     <fingerprint>/records/<number>-<digest>     its records
     <fingerprint>/metadata/<number>-<kind>-…    versions of the schema and of the rule book
@@ -9,7 +9,8 @@
 
 A manifest is written after its files, and deleted before them. It has their SHA-256, and its own.
 An increment is written only if its number is free, so two uploaders never continue a series in two
-ways. The keys of increments count down, so that a listing begins with the newest.
+ways. The keys of increments count down, so that a listing begins with the newest. Nothing can be
+found without the claim, so it has a copy.
 
 All methods raise ObjectStoreError. Those that read raise DamagedBackup, and BackupError for a newer
 format.
@@ -20,7 +21,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
 from hashlib import sha256
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from restate_node.roles.worker.snapshots.transfer import (
     Fill,
@@ -47,11 +48,23 @@ from restate_node.wire.backups import decode_manifest, encode_manifest
 Folder: TypeAlias = Literal["increments", "records", "metadata", "full", "stores"]
 
 CLAIM_FILE: Final = "claim.json"
+CLAIM_COPY: Final = "claim-copy.json"
 MANIFEST: Final = ".json"
 NUMBER_DIGITS: Final = 12
 NUMBER_MAX: Final = 10**NUMBER_DIGITS - 1
 DIGEST_CHARACTERS: Final = 16
 ARCHIVE_FAILURES: Final = (BackupError, ObjectStoreError)
+
+
+class FoundClaim(NamedTuple):
+    """What the two files of the claim say."""
+
+    claim: Claim | None
+    condition: PutCondition
+    """For replacing it."""
+    damage: str | None = None
+    """What is wrong with one of them."""
+    is_copied: bool = False
 
 
 class Archive:
@@ -66,16 +79,30 @@ class Archive:
         self.url = url
         self._prefix = f"{prefix}/" if prefix else ""
 
-    async def claim(self) -> tuple[Claim | None, PutCondition]:
-        """The claim, and the condition under which it may be replaced."""
-        key = self._prefix + CLAIM_FILE
-        if (stored := await _get(self._objects, key)) is None:
-            return None, IfAbsent()
-        return decode_manifest(stored.content, Claim, key), IfMatches(stored.etag)
+    async def claim(self) -> FoundClaim:
+        """The claim, or its copy if only that can be read."""
+        keys = self._prefix + CLAIM_FILE, self._prefix + CLAIM_COPY
+        copy = await _get(self._objects, keys[1])  # First, because it is written last.
+        original = await _get(self._objects, keys[0])
+        if original is None and copy is None:
+            return FoundClaim(None, IfAbsent())
+        claims: list[Claim] = []
+        damage = None
+        for key, stored in zip(keys, (original, copy), strict=True):
+            try:
+                claims.append(decode_manifest(_content(key, stored), Claim, key))
+            except DamagedBackup as error:
+                damage = damage or str(error)
+        if not claims:
+            raise DamagedBackup(damage)
+        condition = IfAbsent() if original is None else IfMatches(original.etag)
+        return FoundClaim(claims[0], condition, damage, is_copied=claims[1:] == claims[:1])
 
     async def write_claim(self, claim: Claim, condition: PutCondition) -> None:
         """Raises PreconditionFailed."""
-        await self._objects.put(self._prefix + CLAIM_FILE, encode_manifest(claim), condition)
+        content = encode_manifest(claim)
+        await self._objects.put(self._prefix + CLAIM_FILE, content, condition)
+        await self._objects.put(self._prefix + CLAIM_COPY, content, Unconditional())
 
     def history(self, fingerprint: int) -> History:
         return History(self._objects, f"{self._prefix}{fingerprint:016x}", fingerprint)
@@ -151,9 +178,7 @@ class History:
     # ------------------------------------------------------------ inside
 
     async def _manifest(self, key: str) -> bytes:
-        if (stored := await _get(self._objects, key)) is None:
-            raise DamagedBackup(f"{key} is missing")
-        return stored.content
+        return _content(key, await _get(self._objects, key))
 
     async def _fetch(self, key: str, files: Iterable[SnapshotFile], target: SnapshotTarget) -> None:
         found = await fetch_files(self._objects, key, list(files), target, manifest="its manifest")
@@ -199,6 +224,12 @@ def number_in(folder: Folder, name: str) -> int | None:
 
 def _increment_name(number: int) -> str:
     return number_text(NUMBER_MAX - number) + MANIFEST
+
+
+def _content(key: str, stored: StoredObject | None) -> bytes:
+    if stored is None:
+        raise DamagedBackup(f"{key} is missing")
+    return stored.content
 
 
 async def _get(objects: ObjectStore, key: str) -> StoredObject | None:

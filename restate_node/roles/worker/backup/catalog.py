@@ -34,10 +34,10 @@ class End:
 
 async def find_catalog(archive: Archive) -> Catalog:
     """Raises BackupError if there is no backup, and ObjectStoreError."""
-    claim, _ = await archive.claim()
-    if claim is None:
+    found = await archive.claim()
+    if found.claim is None:
         raise BackupError(f"there is no backup at {archive.url}: it has no {CLAIM_FILE}")
-    return await read_catalog(archive, claim)
+    return replace(await read_catalog(archive, found.claim), damaged_claim=found.damage)
 
 
 async def read_catalog(archive: Archive, claim: Claim) -> Catalog:
@@ -56,7 +56,7 @@ def listing_of(archive: Archive, catalog: Catalog) -> Listing:
         catalog.ranges(),
         catalog.gaps(),
         [base.listed for base in catalog.bases],
-        [*catalog.damaged_fulls, *filter(None, [catalog.damaged_end])],
+        catalog.damages,
     )
 
 

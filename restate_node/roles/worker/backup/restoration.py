@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 
 from restate_node.protocol.backup.outlook import add_outlook
-from restate_node.protocol.backup.ranges import Base, Catalog
+from restate_node.protocol.backup.ranges import Base, Catalog, advice_to_stop_at
 from restate_node.protocol.backup.split import children_of
 from restate_node.protocol.backup.window import Window, versions_from
 from restate_node.protocol.partition import tables
@@ -23,7 +23,7 @@ from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
 from restate_node.roles.worker.backup.reconstruction import Reconstruction, Workshop
 from restate_node.roles.worker.backup.splitting import deliver_outboxes, divide
 from restate_node.runtime.steps import run_steps
-from restate_node.types.backups import BackupError, DamagedBackup
+from restate_node.types.backups import BackupError, DamagedBackup, MetadataVersion
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
@@ -74,6 +74,8 @@ async def restore(
             continue
         restored.warnings += [f"an earlier full backup was used: {one}" for one in passed_over]
         restored.warnings += [f"a full backup was ignored: {one}" for one in catalog.damaged_fulls]
+        if catalog.damaged_claim is not None:
+            restored.warnings.append(f"a damaged file was not needed: {catalog.damaged_claim}")
         if order.to_ms is None and catalog.current is None and catalog.head is not None:
             restored.warnings.append("the cluster ran longer, but no full backup followed its gap")
         return restored
@@ -108,7 +110,7 @@ class _Restoration:
         await self._choose_schema(window, former.named)
         rule_book, _ = versions_from(window.rule_books.values(), at_ms)
         if rule_book is not None:
-            result.rule_book = await self._history.read_file("metadata", rule_book.file)
+            result.rule_book = await self._read_version(rule_book)
         result.at_ms, result.records = at_ms or result.at_ms, former.records
         result.warnings += [f"a damaged file was not needed: {one}" for one in former.damages]
         return result
@@ -165,7 +167,7 @@ class _Restoration:
             await asyncio.sleep(0)
         return stores
 
-    # ------------------------------------------------------------ schema
+    # ------------------------------------------------------------ schema and rules
 
     async def _choose_schema(self, window: Window, named: set[str]) -> None:
         """The schema of the restored time. The uploader learns of a version a moment after other
@@ -176,12 +178,21 @@ class _Restoration:
         for version in [*filter(None, [current]), *later]:
             if version is not current and not missing:
                 return
-            blob = await self._history.read_file("metadata", version.file)
+            blob = await self._read_version(version)
             schema = await _decoded(blob)
             names = {*schema.deployments, *schema.service_names()}
             if version is current or names & missing:
                 self._result.schema, missing = blob, missing - names
                 self._result.outlook.deployments = len(schema.deployments)
+
+    async def _read_version(self, version: MetadataVersion) -> bytes:
+        try:
+            return await self._history.read_file("metadata", version.file)
+        except DamagedBackup as damage:
+            if version.since_ms <= self._result.base.full.at_ms:
+                raise
+            # It is newer than the full backup, so an earlier one would need the same file.
+            raise BackupError(f"{damage}; {advice_to_stop_at(version.since_ms - 1)}") from None
 
 
 async def _decoded(blob: bytes) -> Schema:

@@ -131,7 +131,7 @@ class Spool:
         """No DamagedBackup, because an earlier full backup would need the same records."""
         good = self._last_good
         has_time = good is not None and good.number > self._full_last
-        advice = f"; {advice_to_stop_at(good)}" if good is not None and has_time else ""
+        advice = f"; {advice_to_stop_at(good.complete_ms)}" if good is not None and has_time else ""
         causes = ", ".join(self.damages[:DAMAGES_SHOWN_MAX]) or "no increment has it"
         return BackupError(f"{what}: {causes}{advice}")
 

@@ -74,7 +74,7 @@ class StoreCopies:
 
     async def _upload(self, request: CopyStore) -> StoreCopy:
         context, number = self._context, request.partition
-        claim, _ = await context.archive.claim()
+        claim = (await context.archive.claim()).claim
         if claim is None or claim.fingerprint != context.cache.fingerprint:
             raise BackupError(f"{context.archive.url} is not the destination of the other workers")
         store = self._processor(number).sound_store(is_chosen=False)

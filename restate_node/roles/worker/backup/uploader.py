@@ -119,7 +119,7 @@ class Uploader:
     async def _claim(self) -> Claim:
         """Raises BackupError if this cluster must not write, and ObjectStoreError."""
         context, archive = self._context, self._context.archive
-        found, condition = await archive.claim()
+        found, condition, _, is_copied = await archive.claim()
         own = Claim(context.cache.cluster_name, context.cache.fingerprint)
         is_owner_silent = False
         if found is not None and found.fingerprint != own.fingerprint:
@@ -132,7 +132,7 @@ class Uploader:
         claim = decide_claim(found, own, restored_from, is_owner_silent=is_owner_silent)
         if isinstance(claim, str):
             raise BackupError(f"this cluster does not write to {archive.url}: {claim}")
-        if claim != found:
+        if claim != found or not is_copied:
             await archive.write_claim(claim, condition)
             logger.info("backup destination claimed", destination=archive.url)
         return claim

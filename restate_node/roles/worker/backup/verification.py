@@ -51,7 +51,7 @@ class _Verifier:
         self._read_versions: set[tuple[int, str]] = set()
 
     async def run(self, catalog: Catalog) -> Verification:
-        self._result.problems += [*catalog.damaged_fulls, *filter(None, [catalog.damaged_end])]
+        self._result.problems += catalog.damages
         for _, bases in groupby(catalog.bases, lambda base: base.series):
             await self._read_series(list(bases))
         if not catalog.bases:
