@@ -12,6 +12,7 @@ from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Final
 
 import structlog
 
@@ -19,11 +20,14 @@ from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog, listing_of
 from restate_node.roles.worker.backup.reconstruction import FAILURES, Workshop
 from restate_node.roles.worker.backup.verification import verify
+from restate_node.runtime.ports import ObjectStoreDenied
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.objects.store import open_url
 from restate_node.types.backups import BackupError, Progress
 from restate_node.types.messages.backups import Listing, Verification
 from restate_node.types.options.backup import BackupOptions
+
+INSTEAD_OF_OPTIONS: Final = "here, --from and the variables of restatectl replace these options"
 
 
 async def list_backup(url: str) -> Listing:
@@ -47,5 +51,7 @@ async def _opened(url: str) -> AsyncGenerator[Archive]:
             Archive(partial(open_url, BackupOptions(), Random(url)), url)
         ) as archive:
             yield archive
+    except ObjectStoreDenied as error:
+        raise BackupError(f"{error} ({INSTEAD_OF_OPTIONS})") from None
     except (*FAILURES, OSError) as error:
         raise BackupError(str(error)) from None

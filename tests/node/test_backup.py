@@ -12,6 +12,7 @@ import pytest
 
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.roles.worker.backup.catalog import find_catalog
+from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
@@ -25,6 +26,7 @@ from restate_node.types.execution.schema import Schema
 from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
 from restate_node.types.moments import moment_text, parse_moment_ms
 from restate_node.wire.metadata_keys import SCHEMA_KEY
+from restate_node.wire.pb.backup_pb2 import BackupRequest
 from restate_node.wire.schema import encode_schema
 
 RARELY = replace(BACKUP, full_interval_ms=10**9)
@@ -317,6 +319,11 @@ async def test_a_trial_restore_leaves_the_backup_to_its_cluster(case: Case) -> N
     assert trial.world.lives[0].node.cache.is_held.value and case.has_logged("restore-from ignored")
     assert "has written there lately" in trial.agent.status.problem
     assert case.bucket.objects["backup/claim.json"] == claim
+
+    async def verified(_: object) -> str:
+        return [r async for r in BackupSvc(trial.agent).verify_backup(BackupRequest())][-1].result
+
+    assert "does not protect this cluster" in await trial.ask("m1", verified)
 
 
 @simulated

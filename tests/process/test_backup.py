@@ -58,6 +58,7 @@ def test_the_sample_backup_is_restored(tmp_path: Path, nodes: list[NodeProcess])
     nodes.append(node)
     verified = run(["restatectl", "backup", "verify", "--from", url, "--json"])
     assert json.loads(verified.out)["ok"], verified
+    assert "--from" in run(["restatectl", "backup", "list", "--from", f"{url}-typo"]).refused()
     command = ("restore", "--from", url, "--to-time", expected["after_ten_patches"], "-n", "8")
     summary = node.ctl_json(*command)
     assert (summary["partitions"], summary["restored_to"]) == (8, expected["after_ten_patches"])

@@ -82,8 +82,7 @@ class Archive:
     async def claim(self) -> FoundClaim:
         """The claim, or its copy if only that can be read."""
         keys = self._prefix + CLAIM_FILE, self._prefix + CLAIM_COPY
-        copy = await _get(self._objects, keys[1])  # First, because it is written last.
-        original = await _get(self._objects, keys[0])
+        original, copy = [await _get(self._objects, key) for key in keys]
         if original is None and copy is None:
             return FoundClaim(None, IfAbsent())
         claims: list[Claim] = []

@@ -63,12 +63,18 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def verify_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """The result is a `Verification`."""
-        worker = self._context.worker
+        """The result is a `Verification`. An intact backup of another cluster is a problem."""
+        worker, archive = self._context.worker, self._context.archive
         path = f"{DOWNLOADS}/verification-{worker.rng.getrandbits(32):08x}"
 
-        def work(progress: Progress) -> Awaitable[Verification]:
-            return verify(self._context.archive, Workshop(worker.disk, path, progress))
+        async def work(progress: Progress) -> Verification:
+            result = await verify(archive, Workshop(worker.disk, path, progress))
+            owner = (await archive.claim()).claim
+            if owner is not None and owner.fingerprint != self._context.cache.fingerprint:
+                result.problems.append(
+                    f"{archive.url} does not protect this cluster: another one has written it"
+                )
+            return result
 
         return reported(self._tasks, work)
 
