@@ -31,7 +31,7 @@ import structlog
 from restate_node.cluster.cluster_clock import ClusterClock
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
-from restate_node.protocol.clock_skew import ClockSkews
+from restate_node.protocol.clock_skew import ClockSkews, shared_clocks
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.gossip.detector import FailureDetector
 from restate_node.protocol.gossip.effects import (
@@ -91,7 +91,7 @@ class Membership:
         self._me = me
         self._fabric = fabric
         self._nodes = nodes
-        self._nodes_revision = -1
+        self._nodes_revision: int = -1
         self._interval_s = options.tick_interval_ms / 1000
         self._clock = clock
         self._loop = asyncio.get_running_loop()
@@ -102,6 +102,7 @@ class Membership:
         self._detector = FailureDetector(me, clock.unix_ms(), options, rng, now)
         self._announcement: asyncio.TimerHandle | None = None
         self._clocks = ClockSkews(options)
+        self._shared_clocks = frozenset[PlainNodeId]()
         self._heard = asyncio.Event()
         self.clock: Clock = ClusterClock(clock, self._clocks)
         """The clock for times that other nodes read. Gossip uses this node's own clock."""
@@ -123,10 +124,12 @@ class Membership:
         with a wrong clock would otherwise fire timers early.
         """
         nodes = self._nodes.value
-        others = [node.id for node in nodes.members() if node.id != self._me.id] if nodes else []
+        others = set[PlainNodeId]()
+        if nodes is not None:
+            others = {node.id for node in nodes.members()} - shared_clocks(nodes, self._me.id)
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOCKS_TIMEOUT_S):
-                while not self._clocks.is_settled(others):
+                while not self._clocks.is_settled(others - {self._me.id}):
                     self._heard.clear()
                     await self._heard.wait()
 
@@ -176,7 +179,9 @@ class Membership:
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
         """How many milliseconds the clocks of living nodes are ahead of most others."""
         states = self.states.value
-        others = [node for node in states if node != self._me.id]
+        others = [
+            node for node in states if node != self._me.id and node not in self._shared_clocks
+        ]
         living = [node for node in others if states[node] is not NodeLiveness.DEAD]
         return self._clocks.wrong_clocks(self._me.id, living)
 
@@ -229,7 +234,8 @@ class Membership:
         now, unix_ms = self._now()
         self._act(self._detector.received(gossip, now))
         node = gossip.sender.node.id
-        if node in self.states.value and self._clocks.heard(node, gossip.sent_at_ms, unix_ms, now):
+        has_clock = node in self.states.value and node not in self._shared_clocks
+        if has_clock and self._clocks.heard(node, gossip.sent_at_ms, unix_ms, now):
             self._log_skew(node)
         self._heard.set()
 
@@ -240,6 +246,7 @@ class Membership:
         nodes = self._nodes.value
         if nodes is not None:
             lives = [node.current_generation for node in nodes.members()]
+            self._shared_clocks = shared_clocks(nodes, self._me.id)
             self._clocks.keep_only(life.id for life in lives)
             self._act(self._detector.members_changed(lives, *self._now()))
 

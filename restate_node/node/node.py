@@ -15,6 +15,7 @@ import structlog
 from restate_node.node.bare_node import BareNode
 from restate_node.node.diagnosing.doctor import Doctor
 from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.members.supervisor import MemberSupervisor
 from restate_node.node.ports import Ports
 from restate_node.node.restoring import Restorer
 from restate_node.node.running_node import (
@@ -35,6 +36,8 @@ class Node(BareNode):
 
     running: RunningNode | None = None
     """None while the node starts. Code that runs only after `ready` reads `parts`."""
+    members: MemberSupervisor | None = None
+    """Only the first of several members on a host has one."""
 
     def __init__(self, options: NodeOptions, ports: Ports, directory: str) -> None:
         super().__init__(options, ports, directory)
@@ -75,7 +78,11 @@ class Node(BareNode):
         return ingress_parts_of(self, self.parts.calls, self.parts.contact, self.clock)
 
     async def synchronize(self) -> None:
-        """Give the ingress processes the newest metadata, and take their newest metrics."""
+        """Give the ingress processes the newest metadata, and take their newest metrics. Give it to
+        further members, too.
+        """
+        if self.members is not None:
+            await self.members.synchronize()
         if self.running is not None and self.running.supervisor is not None:
             await self.running.supervisor.synchronize()
 

@@ -39,6 +39,8 @@ class Ports:
     """None: no other process can read this disk."""
     open_backup: OpenObjects | None = None
     """None: this machine reaches no backups."""
+    members: Processes | None = None
+    """Starts further members: its first child is member 2. None: the host has one member."""
 
     def stream(self) -> Random:
         """A random stream of its own for one component."""

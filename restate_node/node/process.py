@@ -17,7 +17,7 @@ import sys
 import tempfile
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -33,6 +33,7 @@ from restate_node.node.diagnosing.details import read_details
 from restate_node.node.hash_child import DIRECTORY_VARIABLE, HASH_PROGRAM
 from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.marker import MarkerError
+from restate_node.node.members.first import member_processes, plan_host, supervise, why_not_started
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.node.process_setup import (
@@ -51,6 +52,7 @@ from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
 from restate_node.node.stop_times import StopTimes
+from restate_node.protocol.member_plan import MemberPlan
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.protocol.process_plan import ProcessPlan, plan_processes
 from restate_node.roles.admin.sql.engine import has_sql_packages
@@ -63,11 +65,12 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, OpenObjects, StoreError
 from restate_node.runtime.processes import Processes
 from restate_node.runtime.real.clock import RealClock
+from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.host.core_limit import usable_cores
-from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.host.open_files import open_files_max
+from restate_node.runtime.real.host.processor_load import ProcessorLoad
 from restate_node.runtime.real.host.service_manager import ServiceManager
 from restate_node.runtime.real.http.server import HttpServer
 from restate_node.runtime.real.loop import LoopWatchdog
@@ -110,6 +113,7 @@ EXPECTED: Final = (
     AddressUnusable,
 )
 """Failures that operators can correct. Their messages say how, so the log needs no stack."""
+CANNOT_BUILD: Final = (CertificateError, ConfigError, IdentityKeyError, StoreError, MarkerError)
 TARGET: Final = "restate_core::task_center"
 """The name of the module in Restate's server. Its operators search logs for this line."""
 
@@ -129,17 +133,26 @@ class _Milestones:
 
 async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> int:
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
-    plan = _plan(options)
+    members = plan_host(options)
+    options = replace(options, members=members.wanted)
+    plan = _plan(options, members)
     prepare_process(plan.main_bytes)
     addresses = _addresses(options)
     for name, address in addresses.items():
         _check_free(name, address)
+    if obstacle := why_not_started(options, members):
+        raise StartError(obstacle)
     try:
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
-        node = _build(options, data_plane, plan)
-    except (CertificateError, ConfigError, IdentityKeyError, StoreError, MarkerError) as error:
+        further = member_processes(options, data_plane, members)
+        ingress = _processes(options, data_plane, plan)
+        node = build_node(options, data_plane, plan.main_bytes, ingress, further)
+    except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
+    if further is not None:
+        structlog.contextvars.bind_contextvars(member=1)
+        node.members = supervise(node, further, members)
     if options.checks_tokens:
         node.live.apply(settings)
     reached = _Milestones(_keep_reloading(node, file))
@@ -150,26 +163,33 @@ async def run_process(options: NodeOptions, file: ConfigFile | None = None) -> i
     security.warn_if_open(node.live)
     node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
     with ExitStack() as resources:
-        sockets = _sockets(options, resources)
-        await _serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
+        sockets = unix_sockets(options, resources)
+        await serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         _stop_on_signals(node)
-        _keep_diagnosing(node, security, addresses)
+        keep_diagnosing(node, security, addresses)
         opening = _serve_clients(node, addresses, sockets, security, reached)
         node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
         cause = await node.run()
     watchdog.stop()
-    return _exit_code(cause, options.log_format)
+    return exit_code(cause, options.log_format)
 
 
-def _plan(options: NodeOptions) -> ProcessPlan:
-    if sys.platform == "linux" and Role.HTTP_INGRESS in options.roles:
-        return plan_processes(options.processes, usable_cores(), free_memory_bytes())
-    return plan_processes(1, 1, free_memory_bytes())
+def _plan(options: NodeOptions, members: MemberPlan) -> ProcessPlan:
+    if sys.platform == "linux" and Role.HTTP_INGRESS in options.roles and not members.further:
+        return plan_processes(options.processes, usable_cores(), members.first_bytes)
+    return plan_processes(1, 1, members.first_bytes)
 
 
-def _build(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> Node:
+def build_node(
+    options: NodeOptions,
+    data_plane: DataPlane,
+    memory_bytes: int,
+    ingress: Processes | None = None,
+    members: Processes | None = None,
+) -> Node:
+    """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
-    shares = MemoryShares.of(plan.main_bytes, options.rocksdb_total_memory_size_bytes)
+    shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
     disk = RealDisk(directory, StoreMemory(shares.block_cache, shares.write_buffers))
     seed = int.from_bytes(os.urandom(16), "big")
     rng = random.Random(seed)
@@ -185,13 +205,14 @@ def _build(options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan) -> No
         rng,
         objects,
         services,
-        plan.main_bytes,
+        memory_bytes,
         meters,
         open_tracer(options),
-        _processes(options, data_plane, plan),
+        ingress,
         partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES),
         partial(RealCoprocess, HASH_PROGRAM, {DIRECTORY_VARIABLE: str(directory.absolute())}),
         _backups(options, random.Random(rng.getrandbits(64))),
+        members,
     )
     return Node(options, ports, str(directory))
 
@@ -230,15 +251,17 @@ def _backups(options: NodeOptions, rng: random.Random) -> OpenObjects:
     return partial(open_url, access, rng)
 
 
-async def _serve_fabric_port(
+async def serve_fabric_port(
     node: Node,
     data_plane: DataPlane,
     addresses: dict[str, ListenAddress],
     sockets: Mapping[str, Path],
     security: PortSecurity,
     watchdog: LoopWatchdog,
-) -> None:
-    """Start the servers, and wait until they listen. If one fails, the node stops."""
+) -> Mapping[str, PageHandler]:
+    """Start the servers, wait until they listen, and return their pages. If one fails, the node
+    stops.
+    """
     handlers = node_ctl(node, _bound(addresses, sockets))
     refusals = Refusals("fabric", node.ports.clock, node.ports.meters)
     admission = security.admission(lambda: node.clock.unix_ms() / 1000, refusals)
@@ -269,6 +292,7 @@ async def _serve_fabric_port(
     ]
     started = [control_plane.started.wait(), front.started.wait()]
     await _first_failure_or_all(tasks, started)
+    return plain
 
 
 async def _serve_clients(
@@ -282,8 +306,10 @@ async def _serve_clients(
     Log that the node is ready when they listen.
     """
     await node.ready.until(bool)
-    await reached.has_keys.wait()
     structlog.contextvars.bind_contextvars(node=str(node.cache.me))
+    if node.members is not None:
+        await node.members.start(node.parts)
+    await reached.has_keys.wait()
     servers: list[HttpServer] = []
     for name, build in CLIENT_PORTS:
         if name in addresses:
@@ -326,9 +352,11 @@ async def _first_failure_or_all(
             raise StartError(str(error)) from None
 
 
-def _keep_diagnosing(
+def keep_diagnosing(
     node: Node, security: PortSecurity, addresses: Mapping[str, ListenAddress]
 ) -> None:
+    """Give the diagnosis the facts that only a real process has, and run it on an admin node."""
+    node.doctor.own.load = ProcessorLoad().read
     node.doctor.own.security = lambda: security.facts(addresses, node.live.options)
     if node.has_role(Role.ADMIN):
         node.tasks.spawn(TaskKind.BACKGROUND, "diagnosis", node.doctor.watch())
@@ -397,7 +425,8 @@ async def _caught_up(node: Node) -> Sequence[ProcessorStatus]:
     return []
 
 
-def _exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
+def exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
+    """Also logs why the node has stopped."""
     if cause.error is None:
         logger.info("stopped", reason=cause.reason)
         return EXIT_OK
@@ -430,7 +459,7 @@ def _check_free(name: str, address: ListenAddress) -> None:
         raise StartError(f"{error}; stop what uses it, or change {key}") from None
 
 
-def _sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
+def unix_sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
     """The unix socket of each port. Empty if the node listens on TCP only.
 
     Below `<base-dir>/<node-name>`, or in a temporary directory if that path is too long for the

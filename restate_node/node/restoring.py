@@ -148,7 +148,8 @@ class Restorer:
             raise BackupError("a restore needs a node with the roles worker and metadata-server")
         if self._is_busy or node.belongs_to_cluster() is None:
             raise BackupError("this node is starting, or runs another restore: try again later")
-        if node.forming.nodes_known > 1 and not node.options.worker.snapshots.from_peers:
+        has_peers = node.forming.nodes_known > 1 or node.options.members != 1
+        if has_peers and not node.options.worker.snapshots.from_peers:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
     async def _restore(self, order: RestoreOrder, workshop: Workshop) -> RestoreSummary:

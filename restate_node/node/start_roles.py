@@ -310,6 +310,7 @@ def start_admin(
     collector = ClusterStateCollector(
         node.cache, membership, node.fabric, membership.clock, interval_ms
     )
+    hosts = max(len(set(node.options.metadata_client.addresses)), node.forming.nodes_known)
     controller = Controller(
         me,
         node.cache,
@@ -319,9 +320,7 @@ def start_admin(
         node.fabric,
         membership.clock,
         enabled=not node.options.admin.disable_cluster_controller,
-        nodes_expected=max(
-            len(set(node.options.metadata_client.addresses)), node.forming.nodes_known
-        ),
+        nodes_expected=hosts * (node.options.members or 1),
     )
     cluster_ctrl = ClusterCtrl(
         node.cache,

@@ -26,6 +26,7 @@ from statistics import median_low
 from typing import Final
 
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.options.gossip import GossipOptions
 
 TICKS: Final = 50
@@ -110,6 +111,18 @@ class ClockSkews:
             for node, ms in sorted(ahead_ms.items())
             if abs(ms - middle) > self._threshold_ms
         }
+
+
+def shared_clocks(nodes: NodesConfiguration, me: PlainNodeId) -> frozenset[PlainNodeId]:
+    """The nodes whose clocks do not count, so that each host has one vote on the time: those of
+    this host, and the further members of others.
+    """
+    own = nodes.node(me)
+    return frozenset(
+        node.id
+        for node in nodes.members()
+        if node.id != me and (node.host != node.name or (own and node.host == own.host))
+    )
 
 
 def _origin(unix_ms: int, now: float) -> int:

@@ -15,7 +15,8 @@ from typing import TypeAlias
 
 from restate_node.protocol.cluster_format import cluster_format
 from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.data_format import format_of, objection
+from restate_node.types.data_format import Feature, format_of, objection
+from restate_node.types.hosts import host_of
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.nodes import (
@@ -127,9 +128,21 @@ def _too_new(configuration: NodesConfiguration) -> str | None:
     return reason and f"the cluster '{configuration.cluster_name}' has {reason}"
 
 
+def why_no_members(configuration: NodesConfiguration, host: str) -> str | None:
+    """Why this host cannot get a further member now. Earlier releases would count it as a copy."""
+    if configuration.by_name(host) is None:
+        return f"its first member '{host}' is not in the cluster"
+    if cluster_format(configuration) < Feature.MEMBERS.since:
+        return "other nodes run a release that does not know members: upgrade them"
+    return None
+
+
 def _join_as_new(
     configuration: NodesConfiguration, candidate: JoiningProcess, now_hlc: int
 ) -> JoinDecision:
+    host = host_of(candidate.name)
+    if host != candidate.name and (reason := why_no_members(configuration, host)):
+        return JoinRefused(f"'{candidate.name}' cannot join: {reason}")
     forced = candidate.force_node_id
     if forced is not None and configuration.is_tombstone(forced):
         return JoinRefused(f"N{forced} was removed from this cluster: choose another force-node-id")

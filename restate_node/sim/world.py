@@ -16,7 +16,7 @@ it, like a client in the same process, and never see a node after its death.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,6 +27,7 @@ from restate_node.bifrost.log import Bifrost
 from restate_node.node.config.resolution import resolve
 from restate_node.node.ingress.child import ChildPorts, IngressProcess
 from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.members.setup import as_member
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.roles.log_server import log_store
@@ -74,11 +75,13 @@ class WorldOptions:
     formation: Formation | None = None
     changed: Callable[[NodeOptions], NodeOptions] = lambda options: options
     """Changes the options of each node."""
+    members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
+    """The machines whose nodes are further members: the first member of each, and its number."""
 
     @property
     def forms(self) -> Formation:
         """How the cluster forms. The default is the procedure of the manual."""
-        return self.formation or plain(self.hosts)
+        return self.formation or plain([host for host in self.hosts if host not in self.members])
 
     @property
     def first_replication(self) -> int:
@@ -344,6 +347,8 @@ class World:
         )
         plain = node_options(machine.name, self.options)
         options = resolve(self.options.changed(plain), machine.name)
+        if (member := self.options.members.get(machine.name)) is not None:
+            options = as_member(replace(options, node_name=member[0]), member[1])
         node = machine.node = Node(options, ports, machine.name)
         return node
 
@@ -401,7 +406,8 @@ def _address(host: str) -> str:
 def node_options(host: str, world: WorldOptions) -> NodeOptions:
     """How each node of the cluster is configured: as by default, with all roles."""
     plain = NodeOptions()
-    addresses = tuple(map(_address, world.forms.known[host]))
+    first, _ = world.members.get(host, (host, 1))
+    addresses = tuple(map(_address, world.forms.known[first]))
     return replace(
         plain,
         roles=tuple(Role),

@@ -50,6 +50,7 @@ class Feature(Enum):
     HOLD = Format.THIRD, "a cluster that runs no handlers (`NodesConfiguration.held_since_ms`)"
     OPERATORS = Format.THIRD, "who has acted on an invocation (`protocol.partition.operations`)"
     BACKUPS = Format.THIRD, "backups, and clusters that were restored (`types.backups`)"
+    MEMBERS = Format.THIRD, "several nodes on one host count as one copy (`types.hosts`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

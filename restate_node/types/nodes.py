@@ -22,11 +22,13 @@ update increases the version by one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from types import MappingProxyType
+from typing import Final
 
+from restate_node.types.hosts import host_of
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.replication import LocationScope
 
@@ -51,6 +53,10 @@ class Role(Enum):
         except ValueError:
             known = ", ".join(role.value for role in Role)
             raise ValueError(f"{text!r} is not a role; use one of {known}") from None
+
+
+MEMBER_ROLES: Final = frozenset((Role.HTTP_INGRESS, Role.WORKER, Role.LOG_SERVER))
+"""The roles that the further members of a host share with its first. So a host has one vote."""
 
 
 class StorageState(Enum):
@@ -168,8 +174,21 @@ class Node:
     def id(self) -> PlainNodeId:
         return self.current_generation.id
 
+    @property
+    def host(self) -> str:
+        """The failure domain of the scope `node` (`types.hosts`)."""
+        return host_of(self.name)
+
     def has_role(self, role: Role) -> bool:
         return role in self.roles
+
+
+def by_host(nodes: Iterable[Node]) -> dict[str, list[Node]]:
+    """The nodes of each host, in their order. Hosts are in the order of their first node."""
+    hosts: dict[str, list[Node]] = {}
+    for node in nodes:
+        hosts.setdefault(node.host, []).append(node)
+    return hosts
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +239,14 @@ class NodesConfiguration:
     def members(self) -> tuple[Node, ...]:
         """All nodes except tombstones, ordered by id."""
         return tuple(sorted(self._by_name.values(), key=lambda node: node.id))
+
+    def members_by_host(self) -> tuple[Node, ...]:
+        """Like `members`, but the nodes of each host follow its first."""
+        return tuple(node for nodes in by_host(self.members()).values() for node in nodes)
+
+    def further_members(self, first: Node) -> tuple[Node, ...]:
+        """The nodes that this node runs on its host, ordered by id."""
+        return tuple(n for n in self.members() if n.host == first.name and n.id != first.id)
 
     def node(self, node_id: PlainNodeId) -> Node | None:
         """The member with this id. None if it is unknown or removed."""

@@ -142,6 +142,9 @@ METHODS: tuple[Method, ...] = (
     _row(121, backups.CopyStore, backups.StoreCopied, Swimlane.GENERAL),
     _row(140, processes.UpdateSettings, processes.SettingsUpdated, Swimlane.GENERAL),
     _row(141, invocations.ControlInvocationAs, invocations.Controlled, Swimlane.INGRESS),
+    _row(150, processes.CheckMember, processes.MemberChecked, Swimlane.GENERAL),
+    _row(151, processes.ReadMemberMetrics, processes.MemberMetrics, Swimlane.READ),
+    _row(152, processes.EndRequests, processes.RequestsEnded, Swimlane.GENERAL),
 )
 
 _BY_NUMBER = {method.number: method for method in METHODS}

@@ -13,7 +13,7 @@ from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import settle_retries
 from restate_node.node.config.text import toml_text
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
-from restate_node.types.nodes import NodeLocation
+from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.auth import NetworkOptions
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
@@ -82,6 +82,8 @@ def some_options(rng: Random) -> NodeOptions:
     jwt = replace(options.auth.jwt, issuer="ü", audience="#", **keys)
     return replace(
         options,
+        processes=options.processes if options.members == 1 else None,
+        roles=tuple(dict.fromkeys((*options.roles, Role.WORKER))),
         metadata_server=replace(raft, raft_election_ticks=raft.raft_heartbeat_ticks + 1),
         worker=replace(worker, snapshots=replace(worker.snapshots, destination="s3://b/ü")),
         backup=replace(options.backup, destination="az://b/ü"),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.process import StartError, _sockets
+from restate_node.node.process import StartError, unix_sockets
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
 
@@ -22,12 +22,12 @@ def test_a_temporary_directory_is_made_only_if_it_is_needed(
     long = str(tmp_path / ("d" * 100))
     monkeypatch.setattr(tempfile, "tempdir", "/nonexistent")
     with ExitStack() as resources:
-        short = _sockets(NodeOptions(base_dir="/data", node_name="n"), resources)
+        short = unix_sockets(NodeOptions(base_dir="/data", node_name="n"), resources)
         assert short["fabric"] == Path("/data/n/fabric.sock")
         with pytest.raises(StartError, match="shorten base-dir, or set TMPDIR"):
-            _sockets(NodeOptions(base_dir=long, node_name="n"), resources)
+            unix_sockets(NodeOptions(base_dir=long, node_name="n"), resources)
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-        made = _sockets(NodeOptions(base_dir=long, node_name="n"), resources)["ingress"]
+        made = unix_sockets(NodeOptions(base_dir=long, node_name="n"), resources)["ingress"]
         assert made.parent.parent == tmp_path and made.parent.is_dir()
     assert not made.parent.exists()
 
@@ -35,4 +35,4 @@ def test_a_temporary_directory_is_made_only_if_it_is_needed(
 def test_a_node_for_tcp_has_no_sockets() -> None:
     """Goal: `listen-mode = "tcp"` means what it says. How: the paths that such a node serves."""
     options = NodeOptions(base_dir="/data", node_name="n", listen_mode=ListenMode.TCP)
-    assert _sockets(options, ExitStack()) == {}
+    assert unix_sockets(options, ExitStack()) == {}

@@ -20,7 +20,7 @@ from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes, parse_node
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Json, Report
-from restate_node.types.ids import PlainNodeId, plain_text
+from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import RetirementStep, RetireNodeRequest, RetireNodeResponse
@@ -55,6 +55,7 @@ async def retire(
 
     The node may be running or gone. The command changes nothing if too few living nodes would
     remain. You can interrupt it and run it again. A running node stops when it has been removed.
+    The first member of a host retires with all its further members.
 
     Examples:
       restatectl nodes retire N1 --dry-run
@@ -73,8 +74,11 @@ async def retire(
         raise CtlError(f"{plan.refusal}. Nothing was changed")
     if not plan.steps:
         return _report(name, "already-removed", plan, f"{name} has been removed already")
+    found = configuration.node(number)
+    further = [one.id for one in configuration.further_members(found)] if found else []
+    also = f", with its further members {nodes_text(further)}," if further else ""
     lines = (
-        f"Retiring {name} takes these steps:",
+        f"Retiring {name}{also} takes these steps:",
         *(f"  {_step_text(step)}" for step in plan.steps),
         *(f"Warning: {warning}" for warning in plan.warnings),
     )

@@ -20,12 +20,13 @@ from restate_node.ctl.edits.epochs import (
     tell_controller,
 )
 from restate_node.ctl.edits.metadata_store import edit, epoch_metadata
+from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, bracketed, via
 from restate_node.ctl.output.render import Json, Report
-from restate_node.types.ids import Version, plain_text
+from restate_node.types.ids import Version, nodes_text, plain_text
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import Role
+from restate_node.types.nodes import Role, by_host
 from restate_node.types.partitions import EpochMetadata, PlacementPolicy, ReplicaSetConfiguration
 
 app = noun("On which nodes partitions run, and whether that may change.")
@@ -84,6 +85,10 @@ async def set_replicas(
     (number,) = await chosen_partitions(session, [str(partition)])
     members = known_nodes(wanted, await session.cluster.nodes_configuration())
     check_role(members, Role.WORKER)
+    for host, nodes in by_host(members).items():
+        if len(nodes) > 1:
+            names = nodes_text([node.id for node in nodes])
+            raise CtlError(f"{names} share the host {host}, which counts as one copy: name one")
     if not wanted:
         session.require(f"Run partition {number} nowhere until the controller places it again?")
     table = await session.cluster.partition_table()

@@ -64,10 +64,10 @@ async def status(
       restatectl status
 
     JSON:
-      {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "alive", "uptime_s",
-       "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}], "stuck_replicas",
-       "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles", "log_damage"}],
-       "differing_partitions", "verdict", "findings"};
+      {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "host", "alive",
+       "uptime_s", "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}],
+       "stuck_replicas", "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles",
+       "log_damage"}], "differing_partitions", "verdict", "findings"};
       with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command,
       and the last two
     """
@@ -115,7 +115,7 @@ def status_report(
     troubles: list[str] = []
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
-    for node in configuration.members():
+    for node in configuration.members_by_host():
         if node.id not in state.nodes:
             continue
         known = state.nodes[node.id]
@@ -222,6 +222,7 @@ def _document(node: Node, state: NodeState, counts: Counts, metadata: str | None
     return {
         "id": _generational(state.alive) if alive else plain_text(node.id),
         "name": node.name,
+        "host": node.host,
         "alive": alive,
         "uptime_s": state.alive.uptime_s if alive else None,
         "disk_is_full": state.alive.disk_is_full,

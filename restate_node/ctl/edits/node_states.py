@@ -21,7 +21,7 @@ from restate_node.ctl.edits.metadata_store import NODES, edit
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes
 from restate_node.ctl.output.render import Cell, Json, Report, Style
-from restate_node.types.ids import PlainNodeId, Version, plain_text
+from restate_node.types.ids import PlainNodeId, Version, nodes_text, plain_text
 from restate_node.types.log.chains import Logs, ProviderKind
 from restate_node.types.log.storage_rules import (
     new_nodeset_candidates,
@@ -71,6 +71,12 @@ async def remove_nodes(session: Session, wanted: Sequence[PlainNodeId]) -> tuple
     nodes = known_nodes(wanted, configuration)
     logs = await cluster.logs()
     _refuse(unsafe_removal(node, logs) for node in nodes)
+    for node in nodes:
+        if left := [one.id for one in configuration.further_members(node) if one.id not in wanted]:
+            raise CtlError(
+                f"{plain_text(node.id)} runs the further members {nodes_text(left)}: remove them "
+                f"with it, or use `restatectl nodes retire {node.id}`"
+            )
     await _refuse_replicas(session, nodes)
     names = ", ".join(plain_text(node.id) for node in nodes)
     if nodes:

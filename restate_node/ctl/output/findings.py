@@ -53,4 +53,7 @@ def headline(diagnosis: Diagnosis, finding: Finding) -> str:
 def _healthy(facts: ClusterFacts) -> str:
     assert facts.layout is not None, "a healthy cluster has one"
     nodes, partitions = len(facts.layout.members), facts.layout.partitions
-    return f"healthy: {counted(nodes, 'node')}, {counted(partitions, 'partition')} with leaders."
+    hosts = len({member.host for member in facts.layout.members})
+    where = f" on {counted(hosts, 'host')}" if hosts < nodes else ""
+    size = counted(nodes, "node") + where
+    return f"healthy: {size}, {counted(partitions, 'partition')} with leaders."

@@ -23,6 +23,7 @@ OVERRIDES = (
     "node-name",
     "cluster-name",
     "roles",
+    "members",
     "location",
     "force-node-id",
     "auto-provision",

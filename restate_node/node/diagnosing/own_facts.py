@@ -23,6 +23,7 @@ from restate_node.types.diagnosis.facts import (
     DiskFacts,
     GetFacts,
     Link,
+    LoadFacts,
     LogStoreFacts,
     NodeFacts,
     PeerFacts,
@@ -42,8 +43,9 @@ class OwnFacts:
 
     def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
         self.security: Callable[[], SecurityFacts] = SecurityFacts
+        self.load: Callable[[], LoadFacts] = LoadFacts
         self.details: Callable[[], Awaitable[Details]] | None = None
-        """Only a real process has these two, and sets them."""
+        """Only a real process has these three, and sets them."""
         self._node = node
         self._running = running
         self._free = Trend[int](max(DISK_SPANS_S), DISK_STEP_S)
@@ -62,6 +64,7 @@ class OwnFacts:
             disk=self._disk(),
             vote=server and vote_of(me and me.id, server.status()),
             security=self.security(),
+            load=self.load(),
             options=self._shared_options(),
             details=await self.details() if request.with_details and self.details else None,
             restore=self._restore(),

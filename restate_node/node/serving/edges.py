@@ -6,6 +6,7 @@ methods in the table that `protos/generate.py` writes: `find_tail` serves `FindT
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -61,7 +62,7 @@ from restate_node.runtime.real.control_plane.handlers import (
     StreamHandler,
     UnaryHandler,
 )
-from restate_node.runtime.real.control_plane.metrics import metrics_page
+from restate_node.runtime.real.control_plane.metrics import joined_metrics, metrics_page
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
@@ -141,7 +142,10 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
     async def metrics() -> Page:
         await stores.refresh()
         await node.synchronize()
-        return await render_metrics()
+        if node.members is None:
+            return await render_metrics()
+        own, further = await asyncio.gather(render_metrics(), node.members.metrics())
+        return await joined_metrics(own, further)
 
     return {"/health": health, "/metrics": metrics}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -32,7 +33,24 @@ def main_ingress_server(
     tls: TlsPort | None = None,
 ) -> HttpServer:
     """The port of the ingress, for a node that is ready."""
-    return ingress_server(node.ingress_parts(), address, socket_path, tls, _sharing(node))
+    sharing = _with_members(node, lambda: server.connection_count) or _sharing(node)
+    server: HttpServer = ingress_server(node.ingress_parts(), address, socket_path, tls, sharing)
+    return server
+
+
+def _with_members(node: Node, own_connections: Callable[[], int]) -> PortSharing | None:
+    """Share the connections with the further members of the host."""
+    processes, members = node.ports.members, node.members
+    if not isinstance(processes, RealProcesses) or members is None:
+        return None
+
+    def pass_on(descriptor: int, head: bytes) -> bool:
+        if node.tasks.is_stopping:
+            return False
+        number = members.choose(own_connections() if head else None)
+        return number is not None and processes.channels[number - 1].pass_client(descriptor, head)
+
+    return PortSharing(processes.requests, pass_on)
 
 
 def _sharing(node: Node) -> PortSharing | None:

@@ -25,6 +25,7 @@ from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.summary import WINDOW_S, Distribution, Summary
 from restate_node.types import metrics
+from restate_node.types.hosts import host_of
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.metric import QUANTILES, Metric, MetricKind
 
@@ -37,7 +38,9 @@ def registry_of(node: Node, watchdog: LoopWatchdog) -> CollectorRegistry:
     node.ports.meters.summaries[metrics.LOOP_LAG] = watchdog.lag
     registry = CollectorRegistry()
     registry.register(_NodeCollector(node))
-    ProcessCollector(registry=registry)
+    name = node.options.node_name
+    is_further = host_of(name) != name
+    registry.register(_MemberProcess(name) if is_further else ProcessCollector(registry=None))
     return registry
 
 
@@ -50,6 +53,19 @@ async def keep_sampling(meters: Meters) -> None:
         if second % WINDOW_S == 0:
             for summary in meters.summaries.values():
                 summary.age()
+
+
+class _MemberProcess(Collector):
+    """The first member reports these series beside its own, which have no label."""
+
+    def __init__(self, name: str) -> None:
+        self._process = ProcessCollector(registry=None)
+        self._labels = {"node_name": name}
+
+    def collect(self) -> Iterator[Family]:
+        for family in self._process.collect():
+            family.samples = [sample._replace(labels=self._labels) for sample in family.samples]
+            yield family
 
 
 class _NodeCollector(Collector):

@@ -1,7 +1,8 @@
 """Decides which workers run which partition.
 
-Every partition gets as many living, active workers as its replication has copies, spread over the
-named zones and regions. To balance the load, all partitions are assigned together, in two passes:
+Every partition gets as many living, active workers as its replication has copies, each on another
+host, spread over the named zones and regions. To balance the load, all partitions are assigned
+together, in two passes:
 
     keep   eligible members stay, and so do members that are expected back: no needless moves
     fill   missing members come from the least loaded workers, ties by a hash of partition and node
@@ -29,7 +30,7 @@ import xxhash
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
-from restate_node.types.nodes import Node
+from restate_node.types.nodes import Node, by_host
 from restate_node.types.partitions import EpochMetadata
 
 ReplicaSet: TypeAlias = tuple[PlainNodeId, ...]
@@ -69,11 +70,16 @@ def latest_set(epoch: EpochMetadata | None) -> ReplicaSet:
 
 
 def _everywhere(view: ClusterView) -> dict[PartitionId, WantedReplicas]:
-    members = tuple(node.id for node in view.workers())
-    if not members:
+    """One replica on each host. Its members take the partitions in turn."""
+    hosts = by_host(view.workers()).values()
+    if not hosts:
         return {}
-    wanted = WantedReplicas(ReplicationProperty.of_nodes(len(members)), members)
-    return {partition: wanted for partition in view.partitions() if not _is_frozen(view, partition)}
+    replication = ReplicationProperty.of_nodes(len(hosts))
+    return {
+        partition: WantedReplicas(replication, tuple(h[partition % len(h)].id for h in hosts))
+        for partition in view.partitions()
+        if not _is_frozen(view, partition)
+    }
 
 
 def _is_frozen(view: ClusterView, partition: PartitionId) -> bool:
@@ -89,6 +95,7 @@ class _Assignment:
     replication: ReplicationProperty
     eligible: Mapping[PlainNodeId, Node] = field(init=False)
     keepers: Mapping[PlainNodeId, Node] = field(init=False)
+    hosts: Mapping[PlainNodeId, str] = field(init=False)
     free: list[PartitionId] = field(init=False)
     sets: dict[PartitionId, list[PlainNodeId]] = field(init=False)
     load: Counter[PlainNodeId] = field(init=False)
@@ -97,6 +104,7 @@ class _Assignment:
         self.eligible = {node.id: node for node in self.view.eligible()}
         tolerated = self.view.expected_back.union(self.eligible)
         self.keepers = {node.id: node for node in self.view.workers() if node.id in tolerated}
+        self.hosts = {node.id: node.host for node in self.keepers.values()}
         self.free = [p for p in self.view.partitions() if not _is_frozen(self.view, p)]
         self.sets = {}
         self.load = Counter()
@@ -166,7 +174,8 @@ class _Assignment:
         return False
 
     def _may_join(self, members: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
-        return node not in members and self._leaves_room(members, node)
+        is_new_host = self.hosts[node] not in self._domains(members, LocationScope.NODE)
+        return is_new_host and self._leaves_room(members, node)
 
     def _leaves_room(self, members: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
         """Whether the places left after adding `node` are enough for the missing domains."""
@@ -180,14 +189,15 @@ class _Assignment:
         )
 
     def _is_satisfied(self, members: Sequence[PlainNodeId]) -> bool:
-        return len(members) == self.replication.copies and all(
+        hosts = self._domains(members, LocationScope.NODE)
+        return len(members) == len(hosts) == self.replication.copies and all(
             len(self._domains(members, scope)) >= factor
             for scope, factor in self.replication.factors
         )
 
     def _domains(self, members: Sequence[PlainNodeId], scope: LocationScope) -> set[str]:
         if scope is LocationScope.NODE:
-            return {str(member) for member in members}
+            return {self.hosts[member] for member in members}
         return {self.keepers[member].location.domain(scope) for member in members}
 
 

@@ -14,6 +14,9 @@ and continued on any admin node. Only the first remaining step may be taken, bec
 A dead log server becomes data-loss instead of read-only if an open segment cannot end without it.
 The other members can then end that segment alone (`log.tail`).
 
+The further members of a host end with its first (`types.hosts`), so they retire with it. They take
+each step together, or their data would move from one to the other.
+
 Invariant: all data has its full replication on other nodes before the node is removed.
 
 Driven by `roles.admin.grpc.retirement_service`.
@@ -21,7 +24,7 @@ Driven by `roles.admin.grpc.retirement_service`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 
@@ -44,6 +47,7 @@ from restate_node.types.nodes import (
     Role,
     StorageState,
     WorkerState,
+    by_host,
 )
 from restate_node.types.partitions import EpochMetadata, PartitionTable
 
@@ -88,6 +92,10 @@ class Retirement:
         }
         return {step: count for step, count in counts.items() if count}
 
+    def with_members(self) -> list[Retirement]:
+        """Those of the further members that the node runs, and then this one."""
+        return [*(replace(self, node=one) for one in self.nodes.further_members(self.node)), self]
+
     def drained(self) -> Node:
         """The node in states in which it gets nothing new."""
         node = self.node
@@ -120,8 +128,9 @@ class Retirement:
         if _votes(self.node) and len(voters) == 2:
             fragile.append("metadata members")
         replication = self.logs.configuration.replication
-        servers = new_nodeset_candidates(self._others())
-        if self.node.has_role(Role.LOG_SERVER) and len(servers) == replication.copies > 1:
+        servers = by_host(new_nodeset_candidates(self._others()))
+        loses_server = self.node.has_role(Role.LOG_SERVER) and self.node.host not in servers
+        if loses_server and len(servers) == replication.copies > 1:
             fragile.append("log servers")
         text = "the cluster stops while one of the remaining {} is down: add a node"
         return [text.format(" or ".join(fragile))] if fragile else []
@@ -130,7 +139,7 @@ class Retirement:
 
     def _others(self) -> list[Node]:
         """The living nodes that stay."""
-        absent = self.dead | {self.node.id}
+        absent = self.dead | {one.id for one in (self.node, *self.nodes.further_members(self.node))}
         return [node for node in self.nodes.members() if node.id not in absent]
 
     def _shortages(self) -> Iterator[str]:
@@ -211,6 +220,16 @@ class Retirement:
             if not quorum.write_quorum(quorum.writable - {self.node.id}):
                 return True
         return False
+
+
+def joint_steps(retirements: Sequence[Retirement]) -> dict[Step, tuple[Retirement, int]]:
+    """The steps that are left of all, in order: who takes each next, and their total count."""
+    remaining = [(one, one.remaining()) for one in retirements]
+    steps: dict[Step, tuple[Retirement, int]] = {}
+    for step in Step:
+        if takers := [one for one, left in remaining if step in left]:
+            steps[step] = takers[0], sum(left.get(step, 0) for _, left in remaining)
+    return steps
 
 
 def _votes(node: Node) -> bool:

@@ -20,6 +20,8 @@ def down(situation: Situation) -> Iterator[Finding]:
     if nodes:
         state = f"{by_number(nodes, 'is', 'are')} down"
         start = f"Start {by_number(nodes, 'it', 'them')} again."
+        if all(not situation.hosts[situation.members[n].host] <= set(nodes) for n in nodes):
+            start = "The first member of a host restarts the others. If this lasts, read its log."
         yield _silent(Code.NODE_DOWN, situation, nodes, state, start)
 
 

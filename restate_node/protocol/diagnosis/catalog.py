@@ -265,6 +265,11 @@ class Code(Enum):
         "A node accepts any client that can reach its machine.",
         "That is fine in a private network. Otherwise see [Security](security.md).",
     )
+    CORES_IDLE = (
+        "The event loop of a node is busy nearly all the time, while other cores of its host are "
+        "idle. One member uses little more than one core.",
+        "Start it with [more members](members.md). That does not help if most calls have one key.",
+    )
 
     def __init__(self, meaning: str, advice: str) -> None:
         self.meaning = meaning

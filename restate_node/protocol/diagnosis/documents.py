@@ -22,7 +22,7 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import Logs, ReplicatedSegment, SealMarker
 from restate_node.types.messages.metadata import MetadataServerPhase, MetadataServerStatus
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
-from restate_node.types.nodes import NodesConfiguration, Role
+from restate_node.types.nodes import NodesConfiguration, Role, by_host
 from restate_node.types.partitions import PartitionTable
 
 _Segments: TypeAlias = dict[tuple[tuple[PlainNodeId, ...], str, PlainNodeId | None], set[int]]
@@ -43,7 +43,7 @@ def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> L
                 sequencer = params.sequencer.id if is_open else None
                 key = tuple(sorted(params.nodeset)), str(params.replication), sequencer
                 (open_ if is_open else ended)[key].add(log)
-    workers = len(nodes.with_role(Role.WORKER))
+    workers = len(by_host(nodes.with_role(Role.WORKER)))
     return Layout(
         nodes.cluster_name,
         (nodes.version, logs.version, table.version),

@@ -61,17 +61,17 @@ def replication_too_high(situation: Situation) -> Iterator[Finding]:
     if not _lowering_helps(situation):
         return
     servers, wanted = _log_servers(situation), situation.layout.log_replication
-    missing = situation.members.keys() - situation.storing
+    missing, hosts = situation.members.keys() - situation.storing, situation.host_count(servers)
+    able = counted(hosts, "log server" if hosts == len(servers) else "host")
     action = f"Bring {nodes_listed(missing)} back" if missing else "Add a log server"
     yield Code.REPLICATION_TOO_HIGH.finding(
         Severity.ERROR,
         (*node_ids(missing), *numbered("log", situation.outage.logs)),
-        f"The log replication is {wanted}, but only {counted(len(servers), 'log server')} can take "
-        f"records: {situation.effect}.",
+        f"The log replication is {wanted}, but only {able} can take records: {situation.effect}.",
         (f"{nodes_listed(servers)} can take records", *situation.symptoms()),
         Remedy(
             f"{action}, or lower the replication with",
-            f"restatectl config set --log-replication {min(len(servers), _copies(wanted))}",
+            f"restatectl config set --log-replication {min(hosts, _copies(wanted))}",
             "New records get fewer copies, until you raise the replication again.",
         ),
     )
@@ -139,18 +139,20 @@ def _lacks_copies(situation: Situation, segment: Copies) -> bool:
 
 
 def one_more_failure(situation: Situation) -> Iterator[Finding]:
-    """A single node is a choice. Findings about impaired nodes state this risk themselves."""
-    if len(situation.members) == 1 or situation.has_impaired_nodes or situation.outage:
+    """A single host is a choice. Findings about impaired nodes state this risk themselves."""
+    if len(situation.hosts) == 1 or situation.has_impaired_nodes or situation.outage:
         return
     if not (weak := situation.weak_points()):
         return
     servers, copies = _log_servers(situation), _copies(situation.layout.log_replication)
-    will_widen = any(outage.logs for outage in weak.values()) and len(servers) > copies > 1
+    has_room = situation.host_count(servers) > copies > 1
+    will_widen = has_room and any(outage.logs for outage in weak.values())
+    unit = "node" if len(situation.hosts) == len(situation.members) else "host"
     remedy = Remedy("Logs take further log servers by themselves. To wait, run", WAIT)
     yield Code.ONE_MORE_FAILURE.finding(
         Severity.WARNING if will_widen else Severity.NOTE,
         node_ids(weak),
-        f"Calls continue, but the loss of one node would stop {worst(weak.values())}.",
+        f"Calls continue, but the loss of one {unit} would stop {worst(weak.values())}.",
         situation.risks(),
         remedy if will_widen else _more_redundancy(situation),
     )
@@ -161,7 +163,7 @@ def _more_redundancy(situation: Situation) -> Remedy:
     if min(layout.replicas, _copies(layout.log_replication)) > 1:
         action = "Add a node with all roles, or restore a drained one. To see their states, run"
         return Remedy(action, "restatectl nodes list --extra")
-    action = "Run" if len(situation.members) >= NODES_ADVISED else "Add a third node, and then run"
+    action = "Run" if len(situation.hosts) >= NODES_ADVISED else "Add a third node, and then run"
     risk = "Records and partitions take twice the space."
     return Remedy(action, "restatectl config set --replication 2", risk)
 

@@ -6,7 +6,7 @@
                                   └─ present: only their votes, copies and leaders count
 
 The logs are judged by the quorums of the log layer itself, so an idle cluster gets the same verdict
-as a busy one.
+as a busy one. One more failure means one more host, with all its members.
 """
 
 from __future__ import annotations
@@ -28,12 +28,14 @@ from restate_node.types.diagnosis.facts import (
     VoteFacts,
 )
 from restate_node.types.diagnosis.findings import Severity
+from restate_node.types.hosts import host_of
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import TOMBSTONE, NodesConfiguration, StorageState
+from restate_node.types.nodes import TOMBSTONE, NodesConfiguration, StorageState, by_host
 
 SYNC_MS_MAX: Final = 3_000
 """A disk that needs longer for one fsync counts as failed."""
+_NOBODY: Final = frozenset[PlainNodeId]()
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +67,10 @@ class Situation:
         self.layout = layout
         self.now_ms = facts.taken_at_ms
         self.members = {member.id: member for member in layout.members}
+        self.hosts = {
+            host: frozenset(node.id for node in nodes)
+            for host, nodes in by_host(layout.members).items()
+        }
         ids = {member.name: member.id for member in layout.members}
         self.answers = {ids[node.name]: node for node in facts.nodes if node.name in ids}
         silences = {silence.name: silence for silence in facts.silences}
@@ -114,6 +120,10 @@ class Situation:
         replicas = self.replicas[partition].values()
         return not self.active(partition) and any(replica.obstacle for replica in replicas)
 
+    def host_count(self, nodes: Collection[PlainNodeId]) -> int:
+        """How many copies these members can hold."""
+        return len({self.members[node].host for node in nodes})
+
     def quorum(self, nodeset: Collection[PlainNodeId], replication: str) -> NodesetChecker:
         """The quorums of a nodeset. Those of its nodes that are no members have been removed."""
         nodes = {node: self.members.get(node, TOMBSTONE) for node in nodeset}
@@ -123,15 +133,16 @@ class Situation:
     # ------------------------------------------------------------ one more failure
 
     def outage_without(self, node: PlainNodeId) -> Outage:
-        """What would stay stopped if this node failed, too."""
-        alone = (
-            number for number in range(self.layout.partitions) if self.active(number) == {node}
-        )
-        return Outage(self._lacks_majority(node), self._logs_without(node), frozenset(alone))
+        """What would stay stopped if the host of this node failed, too."""
+        host, numbers = self.hosts[self.members[node].host], range(self.layout.partitions)
+        alone = (n for n in numbers if (active := self.active(n)) and active <= host)
+        return Outage(self._lacks_majority(host), self._logs_without(host), frozenset(alone))
 
     def weak_points(self) -> dict[PlainNodeId, Outage]:
-        """The nodes that the cluster cannot do without."""
-        return {node: outage for node in self.present if (outage := self.outage_without(node))}
+        """The hosts that the cluster cannot do without, each by its first present node."""
+        hosts = by_host(self.members[node] for node in self.present).values()
+        firsts = (nodes[0].id for nodes in hosts)
+        return {node: outage for node in firsts if (outage := self.outage_without(node))}
 
     # ------------------------------------------------------------ the effect of impaired nodes
 
@@ -178,10 +189,14 @@ class Situation:
             alike[str(outage)].append(node)
         for outage, nodes in alike.items():
             which = by_number(nodes, "", "one of ") + nodes_listed(nodes)
-            yield f"without {which}, {outage} would stop"
+            is_shared = any(len(self.hosts[self.members[node].host]) > 1 for node in nodes)
+            yield f"without {'the host of ' * is_shared}{which}, {outage} would stop"
 
     def named(self, nodes: Collection[PlainNodeId]) -> str:
-        """`N3 (node-3)`, or only the ids of many nodes."""
+        """`N3 (node-3)`, `N3 and N6 (all members of node-3)`, or only the ids of many nodes."""
+        whole = [host for host, members in self.hosts.items() if members.issubset(nodes)]
+        if len(whole) == self.host_count(nodes) < len(nodes):
+            return f"{nodes_listed(nodes)} (all members of {listed(whole)})"
         if len(nodes) > 2:
             return f"{counted(len(nodes), 'node')} ({nodes_listed(nodes)})"
         return listed(f"N{node} ({self.members[node].name})" for node in sorted(nodes))
@@ -196,23 +211,23 @@ class Situation:
         replicas = self.replicas[partition].items()
         return any(replica.is_leader and node not in self.full for node, replica in replicas)
 
-    def _lacks_majority(self, without: PlainNodeId | None = None) -> bool:
-        return 2 * len(self.voting.intersection(self.voters) - {without}) <= len(self.voters)
+    def _lacks_majority(self, without: frozenset[PlainNodeId] = _NOBODY) -> bool:
+        return 2 * len(self.voting.intersection(self.voters) - without) <= len(self.voters)
 
-    def _logs_without(self, node: PlainNodeId | None = None) -> frozenset[int]:
-        segments = (one for one in self.layout.open_segments if not self._takes_records(one, node))
+    def _logs_without(self, host: frozenset[PlainNodeId] = _NOBODY) -> frozenset[int]:
+        segments = (one for one in self.layout.open_segments if not self._takes_records(one, host))
         return frozenset(log for segment in segments for log in segment.logs)
 
-    def _takes_records(self, segment: Copies, without: PlainNodeId | None) -> bool:
+    def _takes_records(self, segment: Copies, without: frozenset[PlainNodeId]) -> bool:
         """Without its sequencer, a segment must also be sealed before the log can continue."""
-        quorum, others = self.quorum(segment.nodeset, segment.replication), self.storing - {without}
-        has_sequencer = segment.sequencer in self.present and segment.sequencer != without
+        quorum, others = self.quorum(segment.nodeset, segment.replication), self.storing - without
+        has_sequencer = segment.sequencer in self.present and segment.sequencer not in without
         can_go_on = has_sequencer or quorum.f_majority(others).passed
         return can_go_on and quorum.write_quorum(others & quorum.writable)
 
 
 def _largest_side(ready: dict[PlainNodeId, NodeFacts]) -> dict[PlainNodeId, NodeFacts]:
-    """The most nodes that one of them reaches in both directions."""
+    """The nodes of the most hosts that one of them reaches in both directions."""
 
     def side(node: PlainNodeId) -> dict[PlainNodeId, NodeFacts]:
         missing = ready[node].peers.out_of_reach
@@ -222,7 +237,10 @@ def _largest_side(ready: dict[PlainNodeId, NodeFacts]) -> dict[PlainNodeId, Node
             if other not in missing and node not in answer.peers.out_of_reach
         }
 
-    return max(map(side, ready), key=len, default=ready)
+    def size(nodes: dict[PlainNodeId, NodeFacts]) -> tuple[int, int]:
+        return len({host_of(answer.name) for answer in nodes.values()}), len(nodes)
+
+    return max(map(side, ready), key=size, default=ready)
 
 
 def _has_failed(answer: NodeFacts) -> bool:

@@ -46,7 +46,7 @@ def _logs_at_risk(situation: Situation) -> set[int]:
     return {
         log
         for segment in (*layout.open_segments, *layout.ended_segments)
-        if len(situation.lost.intersection(segment.nodeset))
+        if situation.host_count(situation.lost.intersection(segment.nodeset))
         >= ReplicationProperty.parse(segment.replication).copies
         for log in segment.logs
     }

@@ -16,6 +16,8 @@ from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 
+SATURATED: Final = 0.85
+
 
 def _by_value(values: Iterable[tuple[PlainNodeId, str]]) -> dict[str, list[PlainNodeId]]:
     nodes = defaultdict[str, list[PlainNodeId]](list)
@@ -173,6 +175,29 @@ def open_ports(situation: Situation) -> Iterator[Finding]:
         )
 
 
+def idle_cores(situation: Situation) -> Iterator[Finding]:
+    """More members cannot share the work of one partition."""
+    loads = {
+        node: answer.load
+        for node, answer in situation.present.items()
+        if answer.load.loop_busy >= SATURATED and answer.load.idle_cores >= 1
+        if len(answer.replicas) > 1
+    }
+    if loads:
+        yield Code.CORES_IDLE.finding(
+            Severity.NOTE,
+            node_ids(loads),
+            f"The event loop of {situation.named(loads)} is saturated while cores are idle: more "
+            "members would serve more calls.",
+            (
+                f"the loop of N{node} is busy {load.loop_busy * 100:.0f} % of the time, and "
+                f"{load.idle_cores:.1f} cores are idle"
+                for node, load in loads.items()
+            ),
+            Remedy("Restart with a higher --members, or with --members auto. Then run", WAIT),
+        )
+
+
 RULES: Final = (
     repository,
     untrimmed,
@@ -182,4 +207,5 @@ RULES: Final = (
     releases,
     side_doors,
     open_ports,
+    idle_cores,
 )

@@ -4,7 +4,8 @@ A node cannot tell whether its peers have died or its own network has failed. If
 cases, the last node of a cluster would turn away the calls that it can serve. So a node is cut off
 only if both hold:
 
-  * it misses half of the members or more. With fewer missing, the others are no better off, and
+  * it misses half of the hosts or more, each with all its members. With fewer missing, the others
+  are no better off, and
     leaders will move;
   * no partition works without the missing nodes: each one needs one of them as its leader, as its
     sequencer, or for the copies of its records.
@@ -19,7 +20,7 @@ from collections.abc import Iterable, Set
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import InMemorySegment, ReplicatedSegment, Segment
-from restate_node.types.nodes import NodesConfiguration
+from restate_node.types.nodes import NodesConfiguration, by_host
 
 
 def is_cut_off(
@@ -28,7 +29,10 @@ def is_cut_off(
     led: Iterable[tuple[PlainNodeId, Segment]],
 ) -> bool:
     """`led` has the leader and the end of the log of each partition whose leader is alive."""
-    if not missing or 2 * len(missing) < len(nodes.members()):
+    if not missing:
+        return False
+    hosts = by_host(nodes.members()).values()
+    if 2 * sum(all(node.id in missing for node in host) for host in hosts) < len(hosts):
         return False
     return not any(
         leader not in missing and _takes_records(tail, nodes, missing) for leader, tail in led

@@ -8,7 +8,8 @@ next, because they already have the latest records. The hash spreads the logs ov
 without counters. With zones or regions, every domain of the largest named scope provides the same
 number of members, or all that it has. So the loss of any domain has the same effect.
 
-Candidates are log servers in storage state read-write. Those with a full disk are left out if the
+Candidates are log servers in storage state read-write, and of each host only the first in that
+order: a second one would write the same disk again. Those with a full disk are left out if the
 others can form a write quorum. Dead ones usually come back, so they may be members. They are left
 out if the segment would need them: it would stop the log, and no command could replace it.
 
@@ -30,7 +31,8 @@ import xxhash
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import LogId, PlainNodeId, nodes_text
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
-from restate_node.types.nodes import Node, NodesConfiguration
+from restate_node.types.log.storage_rules import shared_hosts_text
+from restate_node.types.nodes import Node, NodesConfiguration, by_host
 
 NODESET_SIZE_MAX = 128
 """Maximum number of members."""
@@ -117,12 +119,14 @@ def _select(
         rank = 0 if node.id == own else 1 if node.id in previous else 2
         return rank, _hash(log, node.id)
 
-    chosen = tuple(node.id for node in _choose(candidates, replication, target, preference))
+    hosts = [min(members, key=preference) for members in by_host(candidates).values()]
+    chosen = tuple(node.id for node in _choose(hosts, replication, target, preference))
     if NodesetChecker(chosen, nodes, replication).write_quorum(chosen):
         return Nodeset(chosen)
     return CannotPlace(
-        f"replication {replication} cannot be met by {len(candidates)} log servers in read-write; "
-        "add log servers, set more to read-write, or lower the replication"
+        f"replication {replication} cannot be met by {len(candidates)} log servers in read-write"
+        f"{shared_hosts_text(candidates)}; add log servers, set more to read-write, or lower the "
+        "replication"
     )
 
 

@@ -7,6 +7,9 @@ With replication `{node: r}` and n members, any r nodes are a write quorum, and 
 f-majority. With zones or regions, a write quorum must be complete in *every* named scope, and an
 f-majority in *one*. An f-majority counts whole failure domains, in which all members have answered.
 
+The scope `node` counts hosts. If two members of a nodeset share one, hosts are a scope like zones,
+with a factor of r.
+
 Members that lost their data still answer, but their "I do not have it" proves nothing. A domain
 with only such members counts separately: an f-majority that needs it is one *with risk*. A domain
 that also has healthy members never counts. Disabled and removed members are known to be empty and
@@ -112,15 +115,13 @@ class NodesetChecker:
         self._lost = self.members - self._authoritative
         self._copies = replication.copies
         self._node_needed = max(1, len(self.members) - self._copies + 1)
-        self._scopes = tuple(
-            self._scope(scope, factor, nodes)
-            for scope, factor in replication.factors
-            if scope is not LocationScope.NODE
-        )
+        factors = [pair for pair in replication.factors if pair[0] is not LocationScope.NODE]
+        if len({_domain(member, LocationScope.NODE, nodes) for member in states}) < len(states):
+            factors.append((LocationScope.NODE, self._copies))
+        self._scopes = tuple(self._scope(scope, factor, nodes) for scope, factor in factors)
         self._domains = tuple(
             (factor, {member: _former_domain(member, scope, nodes) for member in states})
-            for scope, factor in replication.factors
-            if scope is not LocationScope.NODE
+            for scope, factor in factors
         )
 
     def write_quorum(self, nodes: Iterable[PlainNodeId]) -> bool:
@@ -180,7 +181,7 @@ class NodesetChecker:
         return FMajority.NONE
 
     def _scope(self, scope: LocationScope, factor: int, nodes: NodesConfiguration) -> _Scope:
-        by_domain: dict[str, set[PlainNodeId]] = {}
+        by_domain: dict[str | PlainNodeId, set[PlainNodeId]] = {}
         for member in self.members:
             by_domain.setdefault(_domain(member, scope, nodes), set()).add(member)
         domains = tuple(frozenset(members) for members in by_domain.values())
@@ -192,8 +193,13 @@ class NodesetChecker:
         )
 
 
-def _domain(member: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration) -> str:
+def _domain(
+    member: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
+) -> str | PlainNodeId:
+    """An unknown node accepts no stores. As its own host, it only makes f-majorities larger."""
     node = nodes.node(member)
+    if scope is LocationScope.NODE:
+        return member if node is None else node.host
     return (NodeLocation() if node is None else node.location).domain(scope)
 
 

@@ -49,7 +49,8 @@ class RealProcesses:
         self._stop_timeout_s = stop_timeout_s
         self.count = count
         self._module = module
-        self._settings = settings
+        self.settings = settings
+        """Those of the next child."""
         self._data_plane = data_plane
         self._slots = create_slots(1 + count)
         self.requests = RequestCount(self._slots)
@@ -61,7 +62,7 @@ class RealProcesses:
         log_context = get_contextvars() | {"process": number}
         near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with near, far:
-            near.send(pickle.dumps((self._settings, number, seed, self._slots, log_context)))
+            near.send(pickle.dumps((self.settings, number, seed, self._slots, log_context)))
             process = _interpreter(self._module, far, {}, [self._slots])
             channel = self.channels[number] = SocketChannel(socket.socket(fileno=near.detach()))
         child = _RealChild(
@@ -113,6 +114,7 @@ class Inheritance:
     """What a child gets from its parent."""
 
     settings: Any
+    number: int
     seed: int
     requests: RequestCount
     channel: SocketChannel
@@ -123,7 +125,7 @@ class Inheritance:
         end = socket.socket(fileno=os.dup(sys.stdin.fileno()))
         settings, number, seed, slots, log_context = pickle.loads(end.recv(_INHERITANCE_BYTES_MAX))
         bind_contextvars(**log_context)
-        return cls(settings, seed, RequestCount(slots, number), SocketChannel(end))
+        return cls(settings, number, seed, RequestCount(slots, number), SocketChannel(end))
 
     async def serve(self, data_plane: DataPlane, take_client: TakeClient | None = None) -> None:
         """Connect the data plane to the parent's. When the parent ends, end this process at once,

@@ -127,13 +127,15 @@ class Bank:
                 handler, None, order.encode(), (), transfer.id, None, transfer.scope
             )
             client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
-            await client.submit(client.invocation(request), wait=False)
-            return True
+            with suppress(Unanswered):  # Here, because the caller may have been cancelled.
+                await client.submit(client.invocation(request), wait=False)
+                return True
+            return False
 
         lives = site.world.lives
         try:
             is_accepted = bool(lives) and await site.ask(self._rng.choice(lives).host, send)
-        except (NodeDied, Unanswered):
+        except NodeDied:
             return False
         if is_accepted and transfer.acknowledged_ms is None:
             transfer.acknowledged_ms = self._clock.unix_ms()

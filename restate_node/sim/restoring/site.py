@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from restate_node.cluster.metadata_errors import MetadataError
@@ -49,6 +49,8 @@ class SiteOptions:
     backup: BackupOptions = BACKUP
     scenario: Scenario = PLAIN
     restore_from: str | None = None
+    members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
+    """As in `WorldOptions`."""
 
 
 class Site:
@@ -72,7 +74,9 @@ class Site:
             )
 
         hosts, copies = options.hosts, min(2, len(options.hosts))
-        setting = WorldOptions(hosts, copies, options.partitions, options.scenario, None, changed)
+        setting = WorldOptions(
+            hosts, copies, options.partitions, options.scenario, None, changed, options.members
+        )
         self.world = World(loop, setting, recorder, found, lambda _: None)
         if beside is not None:
             self.world.bucket, self.world.services = beside.world.bucket, beside.world.services

@@ -241,6 +241,15 @@ class SecurityFacts(_Facts, frozen=True):
     """Other ports require tokens, but any client may use the port for nodes."""
 
 
+class LoadFacts(_Facts, frozen=True):
+    """The use of the processors in the last seconds."""
+
+    loop_busy: float = 0.0
+    """The part of the time in which the event loop ran."""
+    idle_cores: float = 0.0
+    """Of those that the node may use."""
+
+
 class Link(_Facts, frozen=True):
     """A broken link that begins at the reporting node."""
 
@@ -284,6 +293,7 @@ class NodeFacts(_Facts, frozen=True):
     options: dict[str, str] = {}
     """The values of `protocol.diagnosis.shared_options` that apply to its roles."""
     details: Details | None = None
+    load: LoadFacts = LoadFacts()
     backup: BackupFacts | None = None
     restore: RestoreFacts | None = None
 

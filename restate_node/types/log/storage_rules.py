@@ -13,9 +13,8 @@ replication property needs, and returns the scope that lacks some.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
-from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import InMemorySegment, Logs, ProviderKind, SealMarker
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import (
@@ -96,8 +95,18 @@ def shortage(replication: ReplicationProperty, nodes: Iterable[Node]) -> str | N
     for scope, needed in replication.factors:
         available = len(_domains(scope, known))
         if available < needed:
-            return f"available={available} {scope.value}s but replication={needed}"
+            is_shared = scope is LocationScope.NODE and available < len(known)
+            unit = "host" if is_shared else scope.value
+            return f"available={available} {unit}s but replication={needed}"
     return None
+
+
+def shared_hosts_text(nodes: Collection[Node]) -> str:
+    """Follows a number of nodes in an error. Empty if each has a host of its own."""
+    hosts = len({node.host for node in nodes})
+    if hosts == len(nodes):
+        return ""
+    return f" on {hosts} host{'s' * (hosts > 1)}, because a host counts as one copy"
 
 
 def new_nodeset_candidates(nodes: Iterable[Node]) -> list[Node]:
@@ -133,9 +142,9 @@ def _needed_segment(node: Node, logs: Logs) -> str | None:
     return None
 
 
-def _domains(scope: LocationScope, nodes: list[Node]) -> set[PlainNodeId] | set[str]:
+def _domains(scope: LocationScope, nodes: list[Node]) -> set[str]:
     if scope is LocationScope.NODE:
-        return {node.id for node in nodes}
+        return {node.host for node in nodes}
     return {node.location.domain(scope) for node in nodes}
 
 

@@ -1,4 +1,4 @@
-"""Messages between the main process of a node and its ingress processes.
+"""Messages between the main process of a node and its ingress processes or further members.
 
 Both always run the same release, so these messages may change freely.
 """
@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.metadata import MetadataKind, MetadataVersions
 
@@ -64,3 +64,42 @@ class SettingsUpdated(msgspec.Struct, frozen=True, array_like=True):
 
     lacks_key: bool
     """As in `LiveSettings`."""
+
+
+# ---------------------------------------------------------------- further members
+
+
+class CheckMember(msgspec.Struct, frozen=True, array_like=True):
+    """Each field is empty if the member has confirmed the newest."""
+
+    settings: bytes
+    """As in `UpdateSettings`."""
+    schema: bytes
+
+
+class MemberChecked(msgspec.Struct, frozen=True, array_like=True):
+    """The member serves all further requests with these settings and services."""
+
+    is_serving: bool
+    schema: Version
+    connections: int
+    """Those of its clients."""
+    lacks_key: bool
+
+
+class ReadMemberMetrics(msgspec.Struct, frozen=True, array_like=True):
+    """Sent for each scrape of the first member."""
+
+
+class MemberMetrics(msgspec.Struct, frozen=True, array_like=True):
+    """The page `/metrics` of the member."""
+
+    page: bytes
+
+
+class EndRequests(msgspec.Struct, frozen=True, array_like=True):
+    """The host stops: the member lets the requests of its clients end, and keeps its partitions."""
+
+
+class RequestsEnded(msgspec.Struct, frozen=True, array_like=True):
+    """The member has no clients any more."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated
 
+from restate_node.types.hosts import MEMBERS_MAX
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.admin import AdminOptions
@@ -53,6 +54,10 @@ class NodeOptions:
     roles: Annotated[tuple[Role, ...], of_kind(Kind.CHOICES, "What this node hosts.", Role)] = (
         tuple(Role)
     )
+    members: Annotated[
+        int | None,
+        count("Members on this host, on Linux. auto: one per core.", None, 1, MEMBERS_MAX, "auto"),
+    ] = 1
     processes: Annotated[
         int | None,
         count("Processes on Linux. auto: under load one per core, up to 4.", None, 1, 64, "auto"),

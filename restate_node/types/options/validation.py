@@ -11,6 +11,7 @@ import re
 from ipaddress import ip_network
 
 from restate_node.types.moments import parse_moment_ms
+from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.node import NodeOptions
@@ -44,6 +45,14 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
         (
             len(set(options.roles)) == len(options.roles),
             "roles: name each role once",
+        ),
+        (
+            options.members == 1 or options.processes in (None, 1),
+            "members and processes both use further cores: set only one of them",
+        ),
+        (
+            options.members == 1 or not MEMBER_ROLES.isdisjoint(options.roles),
+            "members: further members need the role http-ingress, worker or log-server",
         ),
         (
             raft.raft_election_ticks > raft.raft_heartbeat_ticks,

@@ -18,7 +18,14 @@ from restate_node.types.diagnosis.facts import Blame, ClusterFacts, Obstacle, Pr
 from restate_node.types.diagnosis.findings import Verdict
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.processors import Transfer
-from restate_node.types.nodes import MetadataServerState, Node, Role, StorageState, WorkerState
+from restate_node.types.nodes import (
+    MEMBER_ROLES,
+    MetadataServerState,
+    Node,
+    Role,
+    StorageState,
+    WorkerState,
+)
 
 Change = Callable[[ClusterFacts], ClusterFacts]
 ALL = (1, 2, 3)
@@ -148,6 +155,8 @@ TO_N3 = f.PeerFacts(broken_links=(f.Link(3, 1),))
 
 TABLE: list[tuple[list[Change], str, str]] = [
     ([], "", ""),
+    ([node(1, load=f.LoadFacts(0.95, 2.5))], "note cores-idle", "--members auto"),
+    ([node(1, load=f.LoadFacts(0.95, 0.4)), node(2, load=f.LoadFacts(0.5, 6))], "", ""),
     (
         [silent(3), N1_TAKES_OVER],
         "warning node-down",
@@ -316,6 +325,37 @@ def test_findings(changes: list[Change], expected: str, words: str) -> None:
     offline = judge(msgspec.json.decode(stored, type=ClusterFacts))
     assert [one.code for one in offline.findings] == [one.code for one in findings]
     assert SECRET.encode() not in stored
+
+
+def with_member(facts: ClusterFacts) -> ClusterFacts:
+    """N4 is a further member on the host of N3."""
+    name = "n3/member-2"
+    fourth = replaced(
+        facts.layout.members[2],
+        name=name,
+        current_generation=GenerationalNodeId(4, 1),
+        roles=MEMBER_ROLES,
+        metadata_server_state=MetadataServerState.PROVISIONING,
+    )
+    grown = layout(members=(*facts.layout.members, fourth))(facts)
+    return replace(grown, nodes=(*facts.nodes, f.NodeFacts(name)))
+
+
+def test_failures_count_hosts() -> None:
+    """Goal: a dead host is one finding, and two members are no two copies. Method: a fourth node
+    on the third host.
+    """
+    assert judge(changed([with_member])).findings == ()
+    facts = changed([with_member, N1_TAKES_OVER])
+    silences = tuple(f.Silence(one.name, "refused", True) for one in facts.nodes[2:])
+    (finding,) = judge(replace(facts, nodes=facts.nodes[:2], silences=silences)).findings
+    assert finding.summary.startswith("N3 and N4 (all members of n3) are down: calls continue")
+    assert finding.remedy.command == "restatectl nodes retire N3"
+    (finding,) = judge(replace(facts, nodes=facts.nodes[:3], silences=silences[1:])).findings
+    assert "restarts the others" in finding.remedy.action
+    (finding,) = judge(changed([with_member, copies(2, (1, 3, 4))])).findings
+    assert "the loss of one host would stop 3 logs" in finding.summary
+    assert finding.subjects == ("N1", "N3")
 
 
 def test_each_code_has_a_row() -> None:

@@ -30,6 +30,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
 from restate_node.types.ids import LogId, PlainNodeId, Version, nodes_text
 from restate_node.types.log.chains import ProviderKind
+from restate_node.types.log.storage_rules import shared_hosts_text
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.types.metadata import MetadataKind
@@ -149,7 +150,8 @@ def infeasible_partition_replication(
         return None
     return (
         f"partition replication {wanted.partition_replication} cannot be met by "
-        f"{len(view.workers())} active workers; add workers or lower the replication"
+        f"{len(view.workers())} active workers{shared_hosts_text(view.workers())}; add workers or "
+        "lower the replication"
     )
 
 

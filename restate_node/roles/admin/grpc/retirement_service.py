@@ -20,7 +20,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
-from restate_node.protocol.controller.retirement import Retirement, Step
+from restate_node.protocol.controller.retirement import Retirement, Step, joint_steps
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness, dead_in
 from restate_node.types.ids import PartitionId, PlainNodeId
@@ -70,11 +70,14 @@ class RetirementService:
             retirement = await self._read(PlainNodeId(request.node))
             if retirement is None:
                 return messages.RetireNodeResponse()
-            steps, refusal = retirement.remaining(), retirement.refusal()
+            leaving = retirement.with_members()
+            steps = joint_steps(leaving)
+            refusal = next(filter(None, (one.refusal() for one in reversed(leaving))), None)
             if refusal is None and not request.dry_run:
-                await self._take(next(iter(steps)), retirement)
+                step, (taker, _) = next(iter(steps.items()))
+                await self._take(step, taker)
         return messages.RetireNodeResponse(
-            steps=[messages.RetirementStep(name=s.value, count=n) for s, n in steps.items()],
+            steps=[messages.RetirementStep(name=s.value, count=n) for s, (_, n) in steps.items()],
             refusal=refusal,
             warnings=() if refusal else retirement.warnings(),
         )

@@ -19,7 +19,7 @@ from restate_node.types.diagnosis.facts import ClusterFacts, NodeFacts
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment
 from restate_node.types.messages.processors import ReplayStatus, RunMode
-from restate_node.types.nodes import Node, NodesConfiguration, Role
+from restate_node.types.nodes import Node, NodesConfiguration, Role, by_host
 from restate_node.types.partitions import PartitionTable
 
 
@@ -32,7 +32,7 @@ def cluster_map(
 ) -> dict[str, Any]:
     """The map, for JSON."""
     alive, replication = state.alive(), table.replication
-    workers = len(nodes.with_role(Role.WORKER))
+    workers = len(by_host(nodes.with_role(Role.WORKER)))
     reported = {node.name: _reported(node) for node in facts.nodes}
     backup = backup_of(facts.nodes)
     return {

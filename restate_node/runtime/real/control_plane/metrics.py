@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
@@ -20,6 +20,17 @@ def metrics_page(registry: CollectorRegistry) -> PageHandler:
         return Page(200, CONTENT_TYPE_PLAIN_0_0_4, "".join(lines).encode())
 
     return render
+
+
+async def joined_metrics(page: Page, further: Sequence[bytes]) -> Page:
+    """One page from those of several registries. The format allows one header for each family."""
+    families: dict[bytes, list[bytes]] = {}
+    async for body in in_turns((page.body, *further)):
+        for family in (b"\n" + body.rstrip(b"\n")).split(b"\n# HELP ")[1:]:
+            meaning, kind, *samples = family.split(b"\n")
+            families.setdefault(b"# HELP %s\n%s" % (meaning, kind), []).extend(samples)
+    lines = [line for header, samples in families.items() for line in (header, *samples)]
+    return Page(page.status, page.content_type, b"\n".join([*lines, b""]))
 
 
 def _lines(family: Metric) -> Iterator[str]:

@@ -1,0 +1,14 @@
+"""The entry of a further member. Only the first member of a host runs it."""
+
+import signal
+import sys
+
+from restate_node.node.imports import prepare_imports
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the first member
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    prepare_imports()
+    from restate_node.node.members.program import main
+
+    sys.exit(main())

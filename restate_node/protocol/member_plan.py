@@ -1,0 +1,75 @@
+"""Decides how many members a host has, their memory, and what the first does with each of the
+others.
+
+    in the cluster   marked   above `members`   has data
+    yes              no       no                             run
+    yes              one of these two                        retire
+    no               yes                                     delete
+    no               no                         yes          leave alone: an operator has removed it
+    no               no       no                no           run, as a new node
+    no               no       yes               no           delete, and forget
+
+The first member *marks* another one before it takes the first step of its retirement. So a
+retirement that has begun always ends, even if `members` was raised again meanwhile.
+
+Invariant: data is deleted only after a retirement has moved it.
+
+Driven by `node.members`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from restate_node.types.options.settings import MEBIBYTE
+
+AUTOMATIC_MAX: Final = 12
+"""Each then has two of the 24 partitions that a cluster has by default."""
+AUTOMATIC_BYTES_MIN: Final = 512 * MEBIBYTE
+
+
+@dataclass(frozen=True, slots=True)
+class MemberPlan:
+    """The members of one host."""
+
+    wanted: int
+    """With the first."""
+    further: tuple[int, ...]
+    """The numbers of the others, also of those that must retire."""
+    first_bytes: int
+    further_bytes: int
+
+
+def plan_members(
+    configured: int | None, existing: Collection[int], cores: int, free_bytes: int
+) -> MemberPlan:
+    """None means as many as cores and memory allow. `existing` have files on the disk. The first
+    gets twice the memory of the others, because it runs the SQL queries.
+    """
+    wanted = configured or max(1, min(cores, free_bytes // AUTOMATIC_BYTES_MIN - 1, AUTOMATIC_MAX))
+    further = tuple(sorted({*range(2, wanted + 1), *existing}))
+    share_bytes = free_bytes // (len(further) + 2)
+    return MemberPlan(wanted, further, free_bytes - share_bytes * len(further), share_bytes)
+
+
+class Fate(Enum):
+    """What the first member does with a further one."""
+
+    RUN = "run"
+    RETIRE = "retire"
+    DELETE = "delete"
+    LEAVE_ALONE = "leave alone"
+
+
+def fate_of(*, is_wanted: bool, is_in_cluster: bool, is_marked: bool, has_data: bool) -> Fate:
+    """See the table above."""
+    if is_in_cluster:
+        return Fate.RUN if is_wanted and not is_marked else Fate.RETIRE
+    if is_marked:
+        return Fate.DELETE
+    if has_data:
+        return Fate.LEAVE_ALONE
+    return Fate.RUN if is_wanted else Fate.DELETE
