@@ -63,6 +63,8 @@ from restate_node.wire.storage_codec import CodecError, decode_version
 
 logger = structlog.get_logger(__name__)
 
+REASON_PAUSE_S: Final = 2.0
+"""While the other nodes start, the reason to wait changes with each look."""
 FEATURES: Final = ("controlled-idempotent-sharding",)
 
 
@@ -176,7 +178,8 @@ async def become_member(context: BootContext) -> GenerationalNodeId:
 
 
 async def _find_and_join(context: BootContext) -> GenerationalNodeId:
-    forming, logged = context.forming, ""
+    forming, logged, silent_until_s = context.forming, "", 0.0
+    now_s = asyncio.get_running_loop().time
     while True:
         match await forming.look():
             case Found():
@@ -200,9 +203,9 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
                 pass
             case WrongCluster(reason):
                 raise BootError(reason)
-        if reason != logged:
+        if reason != logged and now_s() >= silent_until_s:
             logger.info("waiting for the cluster", reason=reason)
-            logged = reason
+            logged, silent_until_s = reason, now_s() + REASON_PAUSE_S
         await forming.pause()
 
 

@@ -64,7 +64,8 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
     """Goal: the manual lists what a node serves, and the values are right. Method: some calls. A
     malformed tracing endpoint only makes a warning.
     """
-    events = {metrics.PROCESSOR_STOPS, metrics.SNAPSHOT_LAG}
+    events = {metrics.PROCESSOR_STOPS, metrics.SNAPSHOT_LAG, metrics.ACCESS_REFUSALS}
+    events |= {metrics.BACKUP_AGE, metrics.BACKUP_FAILING, metrics.FINDINGS}
     expected = {one for topic in metrics.TOPICS for one in topic.metrics} - events
     types = {f"# TYPE {one.name} {one.kind.value}" for one in expected}
     with started(tmp_path, 'tracing-endpoint = "http://"') as node:
