@@ -8,7 +8,7 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.partition import invocation_index, value_table
-from restate_node.roles.worker.invoker import run
+from restate_node.roles.worker.invoker import attempt, run
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.wire import service_pieces
@@ -54,7 +54,8 @@ class Load:
 
     def substitutions(self) -> list[Substitution]:
         """Replace constants of the product during a run."""
-        limits: list[Substitution] = []
+        # Simulated handlers make few calls. With this, only some of their callees stay near.
+        limits = [replaced(attempt, "NEAR_CALLS_MAX", 1)]
         if self.limits_seed is not None:
             # Simulated handlers retry soon. With this, some of them free their slots meanwhile.
             limits.append(replaced(run, "SLOT_KEPT_MS_MAX", 55))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from inspect import getclosurevars, signature
 
 import pytest
@@ -14,6 +14,7 @@ from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
 from restate_node.sim.faults.storage import FullDisk, HostLoss, ObjectFault, ObjectTrouble, Rollback
+from restate_node.sim.load import Kind, Load
 from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import MANY_PARTITIONS, Losses, Pace, Scenario, SnapshotPolicy
@@ -70,22 +71,17 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
 FIRST_SEEDS = {
     "ack-before-fsync": 173,
     "batch-overtakes-backlog": 4,
-    "cancel-wakes-nobody": 205,
     "data-loss-node-authoritative": 196,
-    "effect-applied-twice": 148,
     "full-backlog-acknowledges": 4,
     "future-is-false": 10,
     "hasty-founder": 92,
     "highest-offset-is-new": 4,
     "journal-entry-overwritten": 69,
     "killed-keeps-key": 141,
-    "latest-without-condition": 155,
     "lock-released-early": 12,
-    "lost-outbox-message": 253,
     "name-is-one-node": 2,
     "patch-under-handler": 246,
     "queued-run-forgotten": 9,
-    "raft-commits-alone": 295,
     "reference-without-value": 57,
     "restart-is-only-said": 189,
     "rot-unnoticed": 72,
@@ -120,7 +116,55 @@ def test_a_planted_bug_is_found_and_reported() -> None:
 EAGER_SNAPSHOTS = Scenario(
     SnapshotPolicy(every_ms=500), DurabilityMode.SNAPSHOT_ONLY, pace=Pace(0.5, 0.2, 1, 0.4)
 )
+BUSY = Load((Kind.PROGRAM, Kind.COUNTER), pause_seconds=0.06, under_way_max=12)
+HOSTS = ("n1", "n2", "n3")
+
+
+def each_cut_off(direction: Direction) -> tuple[Isolation, ...]:
+    return tuple(Isolation(1 + 3 * n, host, direction, None, 2.5) for n, host in enumerate(HOSTS))
+
+
 OCCASIONS = {
+    "effect-applied-twice": (
+        WorldOptions(scenario=Scenario(load=BUSY)),
+        Budget(seconds=10),
+        each_cut_off(Direction.IN),
+    ),
+    "lost-outbox-message": (
+        WorldOptions(partitions=5, scenario=Scenario(load=replace(BUSY, kinds=(Kind.PROGRAM,)))),
+        Budget(seconds=6),
+        (Isolation(3, "n1", Direction.BOTH, None, 3.0), Crash(3.8, "n2", Death.KILLED, 1.0)),
+    ),
+    "cancel-wakes-nobody": (
+        WorldOptions(scenario=Scenario(load=replace(BUSY, meddling_probability=0.4))),
+        Budget(seconds=6),
+        (),
+    ),
+    "one-slot-too-many": (
+        WorldOptions(scenario=Scenario(load=replace(BUSY, limits_seed=1))),
+        Budget(seconds=5),
+        (),
+    ),
+    "update-forgets-waiting-run": (
+        WorldOptions(scenario=Scenario(load=Load((Kind.ONCE,), 0.4), has_schedules=True)),
+        Budget(seconds=10),
+        each_cut_off(Direction.BOTH),
+    ),
+    "raft-commits-alone": (
+        WorldOptions(partitions=1),
+        Budget(seconds=10),
+        each_cut_off(Direction.BOTH),
+    ),
+    "silence-is-health": (
+        WorldOptions(partitions=3),
+        Budget(seconds=12),
+        (Crash(2, "n2", Death.KILLED, 9.0), Crash(2, "n3", Death.KILLED, 9.0)),
+    ),
+    "latest-without-condition": (
+        WorldOptions(partitions=5, scenario=EAGER_SNAPSHOTS),
+        Budget(seconds=14),
+        tuple(Pause(1 + 4.2 * n, host, 4.0) for n, host in enumerate(HOSTS)),
+    ),
     "hasty-controller": (
         WorldOptions(("n1",), 1, 2, Scenario(durability=DurabilityMode.NONE)),
         Budget(seconds=7),
@@ -153,6 +197,8 @@ OCCASIONS = {
     ),
 }
 """Clusters and faults for the bugs that few random schedules reveal."""
+TOLD_BY = {"silence-is-health": "H1", "one-slot-too-many": "F1", "update-forgets-waiting-run": "T1"}
+"""For some of them, the checker that must report it."""
 
 
 @pytest.mark.slow
@@ -162,12 +208,12 @@ def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
     world, budget, faults = OCCASIONS[name]
     monkeypatch.setattr("restate_node.sim.run.plan_all", lambda *_: faults)
     reports = (run_seed(RunOptions(seed, name, world, budget)) for seed in range(1, 31))
-    failed = next(report for report in reports if not report.is_green)
+    told = TOLD_BY.get(name, "")
+    failed = next(one for one in reports if any(text.startswith(told) for text in one.findings))
     assert run_seed(RunOptions(failed.seed, None, world, budget)).is_green
 
 
 TELLING = {
-    "silence-is-health": ("H1", 175),
     "read-only-in-nodesets": ("C1", 4),
     "leaders-swing": ("C2", 10),
     "drained-worker-is-eligible": ("C3", 276),
@@ -181,11 +227,9 @@ TELLING = {
     "successor-repeats-ids": ("P10", 20),
     "no-detour": ("V5", 2),
     "detour-of-main-process-only": ("V5", 2),
-    "one-slot-too-many": ("F1", 22),
     "tokens-pile-up": ("F2", 22),
     "last-come-first-served": ("F3", 4),
     "schedule-continues-from-now": ("T1", 14),
-    "update-forgets-waiting-run": ("T1", 14),
 }
 """The checker that reports it, and a seed at which to begin: not every run has an occasion."""
 
