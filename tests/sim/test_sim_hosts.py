@@ -9,7 +9,7 @@ from restate_node.sim.hosts.run import run_seed
 
 
 def test_a_cluster_survives_the_loss_of_a_host() -> None:
-    """Goal: H1 to H3 hold. Method: a whole run."""
+    """Goal: W1 to W3 hold. Method: a whole run."""
     outcome = run_seed(3)
     assert outcome.findings == ()
     assert outcome.members > 4 and outcome.transfers > 10

@@ -3,9 +3,9 @@
     members join ─▶ transfers, faults ─▶ a member retires? ─▶ a host is lost ─▶ idle: check
                  ─▶ the host retires ─▶ idle: check
 
-H1  no replica set and no open segment has two members of one host, and all segments span two hosts
-H2  after the loss of a host, each acknowledged transfer is booked once on both accounts
-H3  the other hosts then serve all partitions, and can retire the lost one with one command
+W1  no replica set and no open segment has two members of one host, and all segments span two hosts
+W2  after the loss of a host, each acknowledged transfer is booked once on both accounts
+W3  the other hosts then serve all partitions, and can retire the lost one with one command
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ class _Run(Stage):
 
     async def _check_bookings(self) -> None:
         wrong = self.bank.wrong_bookings(await idle_stores(self._site), inf, inf)
-        self.findings += [f"H2 violated: {text.partition(': ')[2]}" for text in wrong]
+        self.findings += [f"W2 violated: {text.partition(': ')[2]}" for text in wrong]
 
     async def _check_places(self) -> None:
         """It takes the host of a node from the run, and not from the product."""
@@ -158,7 +158,7 @@ class _Run(Stage):
         def check(what: str, nodes: Collection[PlainNodeId], hosts_min: int) -> None:
             if len({host_of[node] for node in nodes}) < hosts_min:
                 hosts = [f"N{node} on {host_of[node]}" for node in nodes]
-                self.findings.append(f"H1 violated: {what} has {', '.join(hosts)}")
+                self.findings.append(f"W1 violated: {what} has {', '.join(hosts)}")
 
         async def look(node: Node) -> None:
             partitions = node.cache.partition_table.value.partitions
@@ -188,7 +188,7 @@ def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = No
         try:
             await run.main()
         except NotReached as failure:
-            run.findings.append(f"H3 violated: {failure}")
+            run.findings.append(f"W3 violated: {failure}")
         finally:
             logs.listener = None
 
