@@ -180,7 +180,7 @@ class Bifrost:
         tail = (await self.find_tail(log)).tail.lsn
         point = min(trim_point, Lsn(tail - 1))
         for segment in chain.segments:
-            await self._trim_segment(chain, segment, point)
+            await self._trim_segment(log, chain, segment, point)
         await self._keeper.edit(TrimLog(log, point))
         return point
 
@@ -416,13 +416,22 @@ class Bifrost:
             raise CannotReconfigure(choice.reason)
         return choice.nodes
 
-    async def _trim_segment(self, chain: Chain, segment: Segment, point: Lsn) -> None:
+    async def _trim_segment(self, log: LogId, chain: Chain, segment: Segment, point: Lsn) -> None:
+        """If a whole segment has no write quorum, drop it from the chain: a dead node must not keep
+        all later records. Its log servers delete theirs when they see the chain.
+        """
         if isinstance(segment, SealMarker) or segment.base_lsn > point:
             return
         end = chain.end_of(segment)
         last = point if end is None else min(point, Lsn(end - 1))
-        if last >= segment.base_lsn:
+        if last < segment.base_lsn:
+            return
+        try:
             await self.loglet_of(segment).trim(to_offset(segment.base_lsn, last))
+        except LogletUnavailable:
+            if end != last + 1 or segment == chain.replicated[-1]:
+                raise
+            await self.drop_trimmed(log, last)
 
 
 def _former_nodeset(chain: Chain | None) -> tuple[PlainNodeId, ...]:

@@ -316,6 +316,31 @@ def test_a_reader_gets_a_gap_for_trimmed_records() -> None:
     tell(story)
 
 
+def test_a_dead_log_server_does_not_stop_trims() -> None:
+    """Goal: an old segment without a write quorum does not keep the records after it. Method: one
+    of its two log servers dies.
+    """
+
+    async def story(world: World) -> None:
+        host = world.hosts[1]
+        writer = Writer(host, "a")
+        await host.run(host.bifrost.ensure_log(LOG))
+        for index, numbers in enumerate([(2, 3), (1, 2)]):
+            request = SegmentRequest(nodeset=tuple(world.hosts[number].id for number in numbers))
+            await host.run(host.bifrost.reconfigure(LOG, SegmentIndex(index), request))
+            await host.run(writer.stream(10, 0.001))
+            await asyncio.wait_for(host.run(writer.settled()), 10)
+        world.kill(3, Death.POWER_LOST)
+        with pytest.raises(LogUnavailable):
+            await host.run(host.bifrost.trim(LOG, Lsn(9)))
+        assert await host.run(host.bifrost.trim(LOG, Lsn(14))) == 14
+        assert await host.run(host.bifrost.trim_point(LOG)) == 14
+        other = world.hosts[2]
+        assert sorted(await other.run(read_until(other, 21))) == list(range(15, 21))
+
+    tell(story)
+
+
 def test_segments_as_requested() -> None:
     """Goal: a reconfiguration honours the requested sequencer and nodeset, refuses a nodeset or a
     replication that cannot be met, and says so about unknown logs."""

@@ -1,9 +1,10 @@
 """Deletes the records of segments that their logs no longer have.
 
-A trim needs only a write quorum, and then drops the emptied segments from the chain. A log server
-that has missed it would keep their records forever, because no later trim names these segments.
+A trim needs at most a write quorum, and then drops the emptied segments from the chain. A log
+server that has missed it would keep their records forever, because no later trim names these
+segments.
 
-This sets no trim point: the log servers of that quorum have it, and each reader asks one of them.
+This sets no trim point: a reader that finds no records retries, and then has the new chain.
 """
 
 from __future__ import annotations
