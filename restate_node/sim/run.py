@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from restate_node.cluster.membership import Membership
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
@@ -71,6 +72,7 @@ from restate_node.sim.workloads.log_reads import read_all
 from restate_node.sim.workloads.registration import ADDRESSES
 from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX, IngressLife, NodeLife, World, WorldOptions
+from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.choices import DurabilityMode
 
@@ -311,8 +313,11 @@ class SimulatedRun:
         self.recorder.add(Observed(self.recorder.now()))
 
     def _is_well(self) -> bool:
+        """While a node still suspects another one, two controllers may move partitions."""
         led: set[int] = set()
         for life in self.world.lives:
+            if life.node.running is None or _suspects(life.node.running.membership):
+                return False
             for status in life.node.partitions.statuses() if life.node.partitions else []:
                 if status.replay_status is not ReplayStatus.ACTIVE:
                     return False
@@ -413,6 +418,10 @@ class SimulatedRun:
                 return False
             await asyncio.sleep(LOOK_SECONDS)
         return True
+
+
+def _suspects(membership: Membership) -> bool:
+    return NodeLiveness.SUSPECT in membership.states.value.values()
 
 
 def _scenario(streams: Streams) -> Scenario:

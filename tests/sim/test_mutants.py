@@ -13,7 +13,14 @@ from restate_node.runtime.simulated.substitution import Substitution, substitute
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
-from restate_node.sim.faults.storage import FullDisk, HostLoss, ObjectFault, ObjectTrouble, Rollback
+from restate_node.sim.faults.storage import (
+    FullDisk,
+    HostLoss,
+    ObjectFault,
+    ObjectTrouble,
+    Rollback,
+    StoreLoss,
+)
 from restate_node.sim.load import Kind, Load
 from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.run import Report, RunOptions, run_seed
@@ -71,9 +78,7 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
 FIRST_SEEDS = {
     "ack-before-fsync": 173,
     "batch-overtakes-backlog": 4,
-    "data-loss-node-authoritative": 196,
     "full-backlog-acknowledges": 4,
-    "future-is-false": 10,
     "hasty-founder": 92,
     "highest-offset-is-new": 4,
     "journal-entry-overwritten": 69,
@@ -83,9 +88,9 @@ FIRST_SEEDS = {
     "patch-under-handler": 246,
     "queued-run-forgotten": 9,
     "reference-without-value": 57,
-    "restart-is-only-said": 189,
     "rot-unnoticed": 72,
     "schedule-resumes-at-last-run": 14,
+    "skip-epoch-check": 4,
     "skip-trim-gap": 229,
     "slow-is-dead": 95,
     "timer-early": 12,
@@ -124,7 +129,31 @@ def each_cut_off(direction: Direction) -> tuple[Isolation, ...]:
     return tuple(Isolation(1 + 3 * n, host, direction, None, 2.5) for n, host in enumerate(HOSTS))
 
 
+OPERATED = WorldOptions(scenario=Scenario(has_operator=True)), Budget(seconds=8), ()
+MEDDLED = (
+    WorldOptions(scenario=Scenario(load=replace(BUSY, meddling_probability=0.4))),
+    Budget(seconds=6),
+    (),
+)
 OCCASIONS = {
+    "read-only-in-nodesets": OPERATED,
+    "drained-worker-is-eligible": OPERATED,
+    "restart-is-only-said": MEDDLED,
+    "cancel-wakes-nobody": MEDDLED,
+    "future-is-false": (
+        WorldOptions(partitions=1, scenario=Scenario(quiet_seconds=3)),
+        Budget(seconds=1, down_seconds_max=1),
+        (),
+    ),
+    "data-loss-node-authoritative": (
+        WorldOptions(partitions=1, scenario=Scenario(losses=Losses.STORE)),
+        Budget(seconds=14),
+        (
+            Isolation(1, "n3", Direction.BOTH, None, 3.0),
+            StoreLoss(3.9, "n2", 0.3),
+            Crash(3.9, "n1", Death.KILLED, 9.0),
+        ),
+    ),
     "effect-applied-twice": (
         WorldOptions(scenario=Scenario(load=BUSY)),
         Budget(seconds=10),
@@ -134,11 +163,6 @@ OCCASIONS = {
         WorldOptions(partitions=5, scenario=Scenario(load=replace(BUSY, kinds=(Kind.PROGRAM,)))),
         Budget(seconds=6),
         (Isolation(3, "n1", Direction.BOTH, None, 3.0), Crash(3.8, "n2", Death.KILLED, 1.0)),
-    ),
-    "cancel-wakes-nobody": (
-        WorldOptions(scenario=Scenario(load=replace(BUSY, meddling_probability=0.4))),
-        Budget(seconds=6),
-        (),
     ),
     "one-slot-too-many": (
         WorldOptions(scenario=Scenario(load=replace(BUSY, limits_seed=1))),
@@ -197,7 +221,13 @@ OCCASIONS = {
     ),
 }
 """Clusters and faults for the bugs that few random schedules reveal."""
-TOLD_BY = {"silence-is-health": "H1", "one-slot-too-many": "F1", "update-forgets-waiting-run": "T1"}
+CHECKERS = {
+    "read-only-in-nodesets": "C1",
+    "drained-worker-is-eligible": "C3",
+    "silence-is-health": "H1",
+    "one-slot-too-many": "F1",
+    "update-forgets-waiting-run": "T1",
+}
 """For some of them, the checker that must report it."""
 
 
@@ -208,15 +238,13 @@ def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
     world, budget, faults = OCCASIONS[name]
     monkeypatch.setattr("restate_node.sim.run.plan_all", lambda *_: faults)
     reports = (run_seed(RunOptions(seed, name, world, budget)) for seed in range(1, 31))
-    told = TOLD_BY.get(name, "")
-    failed = next(one for one in reports if any(text.startswith(told) for text in one.findings))
+    code = CHECKERS.get(name, "")
+    failed = next(one for one in reports if any(text.startswith(code) for text in one.findings))
     assert run_seed(RunOptions(failed.seed, None, world, budget)).is_green
 
 
 TELLING = {
-    "read-only-in-nodesets": ("C1", 4),
     "leaders-swing": ("C2", 10),
-    "drained-worker-is-eligible": ("C3", 276),
     "leaders-uncounted": ("C4", 174),
     "damaged-store-stays": ("C7", 11),
     "missed-trim-is-kept": ("D1", 68),

@@ -71,15 +71,10 @@ def leaders_swing(
     return "it leads less" if load[chosen] < load[incumbent] else None
 
 
-@mutant(ClusterView, "eligible")
+@mutant(ClusterView, "workers")
 def drained_worker_is_eligible(inner: Original, view: ClusterView) -> tuple[Node, ...]:
     """A worker that drains keeps its partitions, and gets new ones (C3)."""
-    living = view.living()
-    drained = (
-        node
-        for node in view.nodes.members()
-        if node.worker_state is WorkerState.DRAINING and node.id in living
-    )
+    drained = (node for node in view.nodes.members() if node.worker_state is WorkerState.DRAINING)
     return (*inner(view), *drained)
 
 
