@@ -69,14 +69,14 @@ def _spread(values: Sequence[float], form: str) -> str:
 
 @asynccontextmanager
 async def _server(
-    arguments: argparse.Namespace, command: Sequence[str]
+    arguments: argparse.Namespace, side: str, command: Sequence[str]
 ) -> AsyncIterator[tuple[str, Sequence[int]]]:
     """The ingress and the processes of a server that has the benchmark's service."""
     is_noop = arguments.workload == "noop"
     serve = sleeping_service if is_noop else duplex_service
     async with AsyncExitStack() as stack:
         uri = await stack.enter_async_context(serve(*processes.free_ports(1)))
-        if command is OUR_SERVER and arguments.running:
+        if side == "ours" and arguments.running:
             await _register(arguments.running[1], uri, is_noop)
             yield arguments.running[0], ()
             return
@@ -100,12 +100,15 @@ async def measure(arguments: argparse.Namespace) -> list[Case]:
     """Run all rounds, and print the progress."""
     cases = [Case(in_flight) for in_flight in arguments.in_flight]
     workload = WORKLOADS[arguments.workload]
-    servers = {"ours": OUR_SERVER} | ({"theirs": arguments.vs} if arguments.vs else {})
+    ours = (*OUR_SERVER, "--members", str(arguments.members))
+    servers = {"ours": ours} | ({"theirs": arguments.vs} if arguments.vs else {})
     for number in range(1, arguments.rounds + 1):
         async with AsyncExitStack() as stack:
             running: list[tuple[str, str, Sequence[int]]] = []
             for side, command in servers.items():
-                ingress, process_ids = await stack.enter_async_context(_server(arguments, command))
+                ingress, process_ids = await stack.enter_async_context(
+                    _server(arguments, side, command)
+                )
                 await call_for(WARM_UP_S, workload, ingress, max(arguments.in_flight))
                 running.append((side, ingress, process_ids))
             for case in cases:
@@ -136,8 +139,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Entry point; returns the exit code."""
     parser = _parser()
     arguments = parser.parse_args(argv)
-    if min(*arguments.in_flight, arguments.nodes, arguments.rounds, arguments.seconds) <= 0:
-        parser.error("--in-flight, --nodes, --rounds and --seconds must be above 0")
+    counts = (*arguments.in_flight, arguments.nodes, arguments.members, arguments.rounds)
+    if min(*counts, arguments.seconds) <= 0:
+        parser.error("--in-flight, --nodes, --members, --rounds and --seconds must be above 0")
+    if arguments.running and arguments.members > 1:
+        parser.error("--members does not change a node that is --running")
     try:
         cases = run(measure(arguments))
     except (WorldFailed, OSError, EOFError) as error:
@@ -164,6 +170,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--workload", choices=WORKLOADS, default="noop", help="what a call does (noop)")
     add("--nodes", type=int, default=1, help="nodes to start on this machine (1)")
+    add("--members", type=int, default=1, help="members of each of our nodes (1)")
     add("--in-flight", type=int, nargs="+", default=[1, 16, 64, 256], help="(1 16 64 256)")
     add("--seconds", type=float, default=3, help="length of one measurement (3)")
     add("--rounds", type=int, default=3, help="the median of the rounds counts (3)")
