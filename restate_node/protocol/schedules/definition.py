@@ -72,7 +72,7 @@ def update_of(
     at_ms, old = max(now_ms, stored.reached_ms), stored.schedule.timing
     first = Timetable(new.name, schedule.timing, zones).after(at_ms)
     if schedule.timing.has_moments_of(old):
-        return Update(schedule, retention, at_ms, first)
+        return Update(schedule, retention, at_ms, first, keeps_moments=True)
     if first is None:
         raise InvalidSchedule(_NO_MOMENT)
     if old.catch_up == "all" and stored.next is not None and not stored.is_paused:

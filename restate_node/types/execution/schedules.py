@@ -167,6 +167,8 @@ class Update(_Stored, frozen=True, tag=5):
     retention: Retention
     at_ms: int
     first: Moment | None
+    keeps_moments: bool = False
+    """By the definition that the caller has read. It has then not looked for missed moments."""
 
 
 Change: TypeAlias = Create | Pause | Resume | Delete | RunNow | Update
@@ -183,7 +185,7 @@ class ChangeStatus(IntEnum):
     BUSY = 4
     """The previous run has not ended, and the new one cannot wait."""
     OVERTAKEN = 5
-    """A run has started at or after the first moment of an update. Compute it again."""
+    """A run or another update came between the caller's read and its update. Compute it again."""
 
 
 # ---------------------------------------------------------------- messages to the leader

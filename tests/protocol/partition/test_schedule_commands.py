@@ -155,6 +155,13 @@ def test_a_late_update_repeats_nothing() -> None:
     assert replica.change(update(OTHER_BODY, 900, 1000)).step().run_ms == 2000
 
 
+def test_an_update_after_another_one_drops_no_missed_moments() -> None:
+    """Goal: its caller checks again. How: two callers have read the same definition."""
+    replica = Replica().change(CREATE, update(OTHER_TIMES, 900, 1500))
+    late = replace(update(OTHER_BODY, 5500, 6000), keeps_moments=True)
+    assert replica.change(late).schedule.schedule == OTHER_TIMES
+
+
 @pytest.mark.parametrize(
     ("overlap", "started", "queued"), [("allow", 3, 0), ("skip", 1, 2), ("cancel", 1, 1)]
 )

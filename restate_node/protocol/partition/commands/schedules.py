@@ -152,7 +152,8 @@ def _update(machine: Machine, before: ScheduleRecord, change: Update) -> _Change
     """The new timer number voids a step that the leader has computed for the old definition."""
     schedule, pending, first = change.schedule, before.next, change.first
     keeps_moments = schedule.timing.has_moments_of(before.schedule.timing)
-    if not keeps_moments and first is not None and first.at_ms <= before.reached_ms:
+    is_late = first is not None and first.at_ms <= before.reached_ms
+    if not keeps_moments and (is_late or change.keeps_moments):
         return ChangeStatus.OVERTAKEN, before
     record = before if schedule.target == before.schedule.target else _with_known_ids(before)
     record = _with_new_timer(record).with_(schedule=schedule, retention=change.retention)
