@@ -458,5 +458,5 @@ def test_a_token(topic: Topic, tmp_path: Path) -> None:
         topic.ingest("--token-file", str(tmp_path / "token"), *QUICK_COMMITS)
         topic.wait(lambda: topic.committed() == 20, "all are delivered")
     finally:
-        reload()
+        reload('ingress.auth-mode = "off"')
     topic.check_once_and_in_order(20)
