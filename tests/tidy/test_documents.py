@@ -114,7 +114,7 @@ def test_headline_figures_are_those_of_the_benchmarks() -> None:
     )
     table = readme.split("| what | measured |", 1)[1].split("\n\n", 1)[0]
     figures = re.findall(r"\| ([\d.,]+) [^|]+\|$", table, re.MULTILINE)
-    assert len(figures) == 3
+    assert len(figures) == 4
     assert [figure for figure in figures if f"| {figure} " not in benchmarks] == []
 
 
