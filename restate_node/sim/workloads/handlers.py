@@ -83,6 +83,8 @@ class Handlers:
         self._may_pause = may_pause
         self._rng = rng
         self._now_ms = now_ms
+        self._late_stops: set[str] = set()
+        """Steps that were held up, as by a pause, until their child may have woken."""
         self._skew_seconds = skew_seconds
 
     def service(self) -> Service:
@@ -135,6 +137,8 @@ class Handlers:
             name = f"{ctx.invocation}/{number}"
             expected = {"signal": name, "named": name, "stop": STOPPED}.get(step[0], "")
             value = (await self._step(ctx, name, step)).decode()
+            if name in self._late_stops:
+                expected = ""
             now = self._recorder.now()
             self._recorder.add(StepSeen(now, ctx.invocation, number, value, expected))
             values.append(value)
@@ -202,7 +206,10 @@ class Handlers:
         """
         argument = json.dumps([["draw"], ["sleep", STOPPED_MS]]).encode()
         child = await ctx.callee(ctx.send("Program", "run", "", argument, 0, name))
-        await ctx.sleep(int(await ctx.run(lambda: str(self._now_ms() + ms).encode())))
+        due_ms = int(await ctx.run(lambda: str(self._now_ms() + ms).encode()))
+        await ctx.sleep(due_ms)
+        if self._now_ms() - due_ms > STOPPED_MS * 3 // 4:
+            self._late_stops.add(name)
         self._cancels(ctx, child)
         message = pb.AttachInvocationCommandMessage(invocation_id=child)
         ended = self._observed(ctx, child, await ctx.attach(message))
