@@ -205,7 +205,7 @@ class Code(Enum):
     )
     SCHEDULE_MISSES_RUNS = (
         "A schedule has missed two moments or more, or its leader has paused it.",
-        "Mostly an earlier run has not ended; see [Schedules](schedules.md).",
+        "Usually the previous run is still going; see [Schedules](schedules.md).",
     )
     REPOSITORY_FAILS = (
         "Workers cannot read or write the repository of snapshots.",

@@ -62,7 +62,7 @@ def _all_vote(world: World) -> bool:
 
 
 def _knows(life: NodeLife, restarted: NodeLife) -> bool:
-    server, who = life.node.metadata_server, restarted.node.cache.me
-    assert server is not None and who is not None, "`World.lives` has only nodes that are ready"
-    member = server.stored_nodes().node(who.id)
-    return member is not None and member.stores_generation == who.generation
+    server, me = life.node.metadata_server, restarted.node.cache.me
+    assert server is not None and me is not None, "`World.lives` has only nodes that are ready"
+    member = server.stored_nodes().node(me.id)
+    return member is not None and member.stores_generation == me.generation
