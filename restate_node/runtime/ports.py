@@ -152,6 +152,8 @@ class StoreOptions:
     write_ahead_log: bool = True
     """Without one, only `flush` makes writes durable: right where another log can replay them."""
     write_buffer_bytes: int = 16 * 1024 * 1024
+    blob_files: bool = False
+    """Keep long rows in files of their own, which compactions do not write again."""
 
 
 class WriteBatch(Protocol):

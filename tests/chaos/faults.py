@@ -106,7 +106,7 @@ def _delete_table(store: Path) -> None:
 
 def _flip_bytes(store: Path) -> None:
     """The store still opens, because the end of each table stays sound."""
-    for file in store.glob("*.sst"):
+    for file in (*store.glob("*.sst"), *store.glob("*.blob")):
         content = bytearray(file.read_bytes())
         for position in range(100, len(content) // 2, 4096):
             content[position] ^= 0xFF

@@ -55,7 +55,9 @@ DIRECTORY: Final = "log-store"
 COMPLETE_COPY: Final = f"{DIRECTORY}-complete"
 """It is about to replace the store (`rewrite`)."""
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
-STORE_OPTIONS: Final = StoreOptions((DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES)
+STORE_OPTIONS: Final = StoreOptions(
+    (DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES, blob_files=True
+)
 SCAN_ROWS_MAX: Final = 512
 ENDED_LOGS_MAX: Final = 1_000_000
 REPLACE_ADVICE: Final = (

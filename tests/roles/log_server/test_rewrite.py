@@ -45,7 +45,9 @@ async def write(writer: Writer, rows: list[Put]) -> None:
     assert await outcome.get()
 
 
-async def with_bad_block(directory: Path, rows: list[list[Put]], near: bytes) -> RealDisk:
+async def with_bad_block(
+    directory: Path, rows: list[list[Put]], near: bytes, files: str = "*.sst"
+) -> RealDisk:
     """A file for each list of rows. A byte flips in the row with that value."""
     disk = RealDisk(directory)
     store = LogStore.open(disk)
@@ -56,12 +58,12 @@ async def with_bad_block(directory: Path, rows: list[list[Put]], near: bytes) ->
         store.store.write(batch)
         await store.store.flush()
     await store.store.close()
-    flip(directory, near)
+    flip(directory, near, files)
     return RealDisk(directory)
 
 
-def flip(directory: Path, value: bytes) -> None:
-    [table] = [path for path in directory.rglob("*.sst") if value in path.read_bytes()]
+def flip(directory: Path, value: bytes, files: str = "*.sst") -> None:
+    [table] = [path for path in directory.rglob(files) if value in path.read_bytes()]
     table.write_bytes(table.read_bytes().replace(value, b"?" + value[1:]))
 
 
@@ -103,3 +105,28 @@ def test_only_the_rows_of_a_bad_block_are_lost(
 
     asyncio.run(asyncio.wait_for(scenario(), 30))
     assert {path.name for path in tmp_path.iterdir()} == {DIRECTORY, DAMAGED}
+
+
+def test_only_a_damaged_run_of_a_blob_file_is_lost(tmp_path: Path) -> None:
+    """Goal: long runs are repaired like short ones. Method: a byte flips in one of them."""
+    rows = [
+        run_row(loglet, StoredRun(1 + 2000 * number, 2000, bytes([loglet, number]) * 10_000), 1)
+        for loglet in LOGLETS
+        for number in range(3)
+    ]
+
+    async def scenario() -> None:
+        disk = await with_bad_block(tmp_path, [rows], rows[4].value, "*.blob")
+        store, failures = LogStore.open(disk), list[StoreError]()
+        writer = Writer(store.store, failures.append, store.damage.note_files)
+        running = asyncio.create_task(writer.run())
+        with pytest.raises(StoreDamaged):
+            await store.scrub(RealClock())
+        await rewrite(store, writer, disk, lambda _: True)
+        kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))
+        assert kept == {row.key: row.value for row in rows} | {rows[4].key: b""}
+        assert store.damage.rows == {rows[4].key} and not failures
+        running.cancel()
+        await store.store.close()
+
+    asyncio.run(asyncio.wait_for(scenario(), 30))

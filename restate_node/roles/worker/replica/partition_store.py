@@ -43,7 +43,7 @@ from restate_node.types.log.offsets import Lsn
 DIRECTORY: Final = "db"
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
 STORE_OPTIONS: Final = StoreOptions(
-    (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES
+    (FAMILY,), write_ahead_log=False, write_buffer_bytes=WRITE_BUFFER_BYTES, blob_files=True
 )
 CACHE_BYTES: Final = 256 * 1024
 STATE_BYTES_MAX: Final = 8 * 1024

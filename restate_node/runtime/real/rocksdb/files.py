@@ -67,8 +67,9 @@ def note_manifest(directory: Path) -> None:
 
 
 def drop_cache(directory: Path) -> None:
-    """Remove the sorted files from the cache of the operating system, where it allows that."""
-    for table in directory.glob("*.sst") if hasattr(os, "posix_fadvise") else ():
+    """Remove sorted files and blob files from the cache of the operating system, if it can."""
+    tables = (*directory.glob("*.sst"), *directory.glob("*.blob"))
+    for table in tables if hasattr(os, "posix_fadvise") else ():
         with suppress(OSError), table.open("rb") as file:  # a compaction may have deleted it
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 

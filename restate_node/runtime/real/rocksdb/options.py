@@ -44,7 +44,9 @@ LOG_FILES_BEFORE_COMPACTION = 12
 MANIFEST_PREALLOCATION_BYTES = 64 * 1024
 INFO_LOG_FILES_MAX = 2
 INFO_LOG_BYTES_MAX = 1024 * 1024
+BLOB_BYTES_MIN = 16 * 1024
 BLOOM_BITS_PER_KEY = 10
+MEMTABLE_FILTER_SHARE = 1 / 512
 
 
 class LogReplay(Enum):
@@ -97,6 +99,8 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: LogReplay) -> O
     _bound_files(tuned, options)
     _be_quiet(tuned)
     tuned.enable_statistics()
+    tuned.set_enable_blob_files(options.blob_files)
+    tuned.set_min_blob_size(BLOB_BYTES_MIN)
     if options.write_ahead_log:
         tuned.set_compression_type(DBCompressionType.none())
         _compact_seldom(tuned)
@@ -107,6 +111,10 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: LogReplay) -> O
         )
     else:
         tuned.set_compression_type(DBCompressionType.lz4())
+        tuned.set_blob_compression_type(DBCompressionType.lz4())
+        # Each new call looks for rows that do not exist. The filter saves a search of the memtable.
+        tuned.set_memtable_whole_key_filtering(True)
+        tuned.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE)
     return tuned
 
 

@@ -16,6 +16,8 @@ The binding has traps that lose data without an error; each was reproduced, each
     handles keep the files locked after `close()`,  `Family` owns them and drops them
       also those in the frames of a traceback
     the default mode pickles                        raw mode everywhere
+    it reads the options of column families         each column family is named, with its options
+      from a file, unless they are given
     opening deletes files that it does not know     `files` checks the directory first
 
 **Families.** With a write-ahead log a family is a column family: the log keeps them in step.
@@ -68,6 +70,7 @@ from restate_node.runtime.ports import (
     StoreOptions,
     WriteBatch,
 )
+from restate_node.runtime.real.rocksdb.blobs import BlobCollector
 from restate_node.runtime.real.rocksdb.empty_ranges import EmptyRanges
 from restate_node.runtime.real.rocksdb.family import DELETIONS_PER_SWEEP, Family
 from restate_node.runtime.real.rocksdb.files import (
@@ -93,8 +96,8 @@ FAMILIES_KEY = b"\xff families"
 """Above every prefix: no scan of a family meets it."""
 NO_SPACE = ("No space left", "Disk quota exceeded", "File too large")
 """Errors for a full disk, a user's quota, and `ulimit -f`. An operator can raise each limit."""
-UNREADABLE = re.compile(r"While pread .*\.sst: Input/output error")
-"""A bad sector in a sorted file."""
+UNREADABLE = re.compile(r"While pread .*\.(sst|blob): Input/output error|\.blob: No such file")
+"""A bad sector, or a lost blob file: RocksDB misses that only when it reads a row."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
 MARK_AFTER_S = 1.0
 """How long after a sync `SyncedMark` learns of it; syncs in between share one mark."""
@@ -199,6 +202,7 @@ class RocksStore:
         self._mark: SyncedMark | None = None
         self._marking: asyncio.TimerHandle | None = None
         self._noting = threading.Lock()
+        self._blobs = BlobCollector(self._path.name)
         self._group_commit = self._begin()
 
     def _begin(self) -> GroupCommit:
@@ -337,14 +341,16 @@ class RocksStore:
     async def flush(self) -> None:
         """Write the memtables of all families to sorted files. Cancellation leaves it running."""
         await self._in_thread(self._flush_families)
+        self._look_at_blobs()
 
     async def drop_cache(self) -> None:
-        """Make the operating system read the sorted files from the disk again."""
+        """Make the operating system read the files from the disk again."""
         await self._in_thread(lambda: drop_cache(self._path))
 
     async def compact(self) -> None:
         """Merge all files of all families. Cancellation leaves it running."""
         await self._in_thread(self._compact_families)
+        self._look_at_blobs()
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Merge the files that overlap the range. Cancellation leaves it running."""
@@ -357,6 +363,11 @@ class RocksStore:
                 raise self._error(error, "compact") from error
 
         await self._in_thread(work)
+        self._look_at_blobs()
+
+    def _look_at_blobs(self) -> None:
+        if self._options.blob_files and self.is_open:
+            self._blobs.look(home.rows for home in self._columns())
 
     async def checkpoint(self, path: str) -> None:
         """Copy the store, by links, into a directory that does not exist. Cancellation leaves it
@@ -460,6 +471,7 @@ class RocksStore:
         if database is None:
             return
         try:
+            self._blobs.stop(database)
             database.close()
         except Exception as error:
             # It is closed all the same. What callers wait for was synced before, or never will be.
@@ -476,7 +488,8 @@ class RocksStore:
             for log in () if self._mark.lost_writes else damaged_logs:
                 log.unlink()
         else:
-            self._database = Rdict(str(self._path), options=rocksdb_options(options, memory))
+            tuned = rocksdb_options(options, memory)
+            self._database = Rdict(str(self._path), tuned, {DEFAULT_COLUMN: tuned})
             self._families = {
                 name: self._family(bytes((position,)), DEFAULT_COLUMN)
                 for position, name in enumerate(options.families)

@@ -86,3 +86,14 @@ async def test_a_store_opens_again_after_a_damaged_block(tmp_path: Path) -> None
             store.scan("data", b"", b"z", rows_max=9)
         errors.append(raised)
         await store.close()
+
+
+@pytest.mark.parametrize("options", [LOG, NO_LOG])
+async def test_a_store_that_is_opened_again_shares_the_cache(
+    tmp_path: Path, options: StoreOptions
+) -> None:
+    """Goal: the memory of a node holds after a restart. The binding would give it its own cache."""
+    await filled(tmp_path, options)
+    store = RocksStore(tmp_path, options, StoreMemory(block_cache_bytes_max=1_234_567))
+    assert set(store.property_by_column("block-cache-capacity").values()) == {"1234567"}
+    await store.close()

@@ -1,0 +1,120 @@
+"""Frees the waste in the blob files of a store.
+
+A flush writes each long row into a blob file, and only a pointer to it into the sorted file. So
+compactions do not write such rows again. But a blob file goes only with its last row, and each
+flush makes a new one, however small:
+
+    file 1  ▒▒▒▒▒█▒▒      █ a row
+    file 2  █             ▒ a deleted row
+    file 3  ▒▒█▒▒▒▒▒▒▒    ─ collect ─▶  file 4  ███
+
+RocksDB's own collector moves a fixed share of all blobs in every compaction, which costs more than
+blob files save. So it is off, until the waste is as large as the data. A collection then writes
+less than it frees.
+
+Driven by `store`, after flushes and compactions.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import structlog
+from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
+
+logger = structlog.get_logger(__name__)
+
+FILE_WASTE_BYTES: Final = 1024 * 1024
+"""Each file counts as so much waste: it needs a handle, and a request in each snapshot."""
+WASTE_BYTES_MIN: Final = 32 * 1024 * 1024
+STEP_BYTES: Final = 128 * 1024 * 1024
+"""Of the oldest files. This bounds the space of a step, and how long other compactions wait."""
+
+_IS_ENABLED: Final = "enable_blob_garbage_collection"
+_OLDEST_SHARE: Final = "blob_garbage_collection_age_cutoff"
+_PROPERTIES: Final = (
+    "num-blob-files",
+    "live-blob-file-size",
+    "live-blob-file-garbage-size",
+    "live-sst-files-size",
+)
+
+
+class BlobUse(NamedTuple):
+    """The files of a column family."""
+
+    files: int
+    blob_bytes: int
+    deleted_bytes: int
+    """The part of `blob_bytes` whose deletion a compaction has seen."""
+    sorted_bytes: int
+
+    @staticmethod
+    def of(rows: Rdict) -> BlobUse:
+        return BlobUse(*(rows.property_int_value(f"rocksdb.{name}") or 0 for name in _PROPERTIES))
+
+    @property
+    def waste_share(self) -> float:
+        """The waste, as a multiple of the data."""
+        data_bytes = self.blob_bytes - self.deleted_bytes + self.sorted_bytes
+        waste_bytes = self.deleted_bytes + self.files * FILE_WASTE_BYTES
+        return waste_bytes / max(data_bytes, WASTE_BYTES_MIN)
+
+    @property
+    def step_files(self) -> int:
+        """The files of one step. It writes all sorted files, too, so it takes at least as much."""
+        step_bytes = max(STEP_BYTES, self.sorted_bytes)
+        return max(1, min(self.files, self.files * step_bytes // max(1, self.blob_bytes)))
+
+
+class BlobCollector:
+    """One per store. It runs on a thread of its own, because a collection may take minutes."""
+
+    def __init__(self, store: str) -> None:
+        self._store = store
+        self._thread: threading.Thread | None = None
+        self._is_stopping = False
+
+    @property
+    def is_running(self) -> bool:
+        return self._thread is not None and self._thread.is_alive()
+
+    def look(self, columns: Iterable[Rdict]) -> None:
+        """Begin a collection if one pays."""
+        for rows in columns:
+            if not self.is_running and BlobUse.of(rows).waste_share > 1:
+                self._thread = threading.Thread(target=self._run, args=(rows,), daemon=True)
+                self._thread.start()
+
+    def stop(self, database: Rdict) -> None:
+        """End a collection. Blocks. The database can then only be closed."""
+        if self._thread is not None:
+            self._is_stopping = True
+            if self.is_running:
+                database.cancel_all_background(False)
+            self._thread.join()
+            self._thread, self._is_stopping = None, False
+
+    def _run(self, rows: Rdict) -> None:
+        try:
+            try:
+                self._collect(rows)
+            finally:
+                rows.set_options({_IS_ENABLED: "false"})
+        except Exception as error:  # The next write reports damage, and a full disk.
+            logger.debug("blob files not collected", store=self._store, reason=str(error))
+
+    def _collect(self, rows: Rdict) -> None:
+        """Move the oldest rows until half of the waste is gone, or each file had its turn."""
+        everything = CompactOptions()
+        everything.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        use = BlobUse.of(rows)
+        files_left = use.files
+        while files_left > 0 and use.waste_share > 1 / 2 and not self._is_stopping:
+            oldest_share = min(1.0, (use.step_files + 0.5) / use.files)  # RocksDB rounds down
+            rows.set_options({_IS_ENABLED: "true", _OLDEST_SHARE: f"{oldest_share:f}"})
+            rows.compact_range(None, None, everything)
+            files_left -= use.step_files
+            use = BlobUse.of(rows)

@@ -1,0 +1,174 @@
+"""Long rows lie in blob files: written once, freed after their deletion, checked when read."""
+
+from __future__ import annotations
+
+import os
+import random
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from restate_node.runtime.ports import StoreDamaged, StoreOptions
+from restate_node.runtime.real.rocksdb import blobs
+from restate_node.runtime.real.rocksdb.blobs import BlobUse
+from restate_node.runtime.real.rocksdb.options import BLOB_BYTES_MIN, StoreMemory
+from restate_node.runtime.real.rocksdb.store import RocksStore
+from tests.waiting import until
+
+LOG = StoreOptions(("data",), blob_files=True)
+NO_LOG = replace(LOG, write_ahead_log=False)
+MIB = 1024 * 1024
+both_kinds = pytest.mark.parametrize("options", [LOG, NO_LOG], ids=["log", "partition"])
+
+
+def rows_of(file: int, count: int, size_bytes: int = 64 * 1024) -> dict[bytes, bytes]:
+    rng = random.Random(file)
+    return {b"%03d/%03d" % (row, file): rng.randbytes(size_bytes) for row in range(count)}
+
+
+async def flushed(store: RocksStore, rows: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    batch = store.batch()
+    for key, value in rows.items():
+        batch.put("data", key, value)
+    store.write(batch)
+    await store.flush()
+    return rows
+
+
+def content(store: RocksStore) -> dict[bytes, bytes]:
+    return dict(store.scan("data", b"", b"\xff", rows_max=10_000, bytes_max=1 << 30))
+
+
+def blob_files(path: Path) -> dict[str, int]:
+    sizes = {}
+    for file in path.glob("*.blob"):
+        with suppress(FileNotFoundError):
+            sizes[file.name] = file.stat().st_size
+    return sizes
+
+
+@both_kinds
+async def test_compactions_leave_long_rows_where_they_are(tmp_path: Path, options) -> None:
+    """Goal: a long row is written once, also in a store that an earlier release has created."""
+    old = RocksStore(tmp_path, replace(options, blob_files=False), StoreMemory())
+    rows = await flushed(old, rows_of(0, 4, BLOB_BYTES_MIN - 1))
+    await old.close()
+    store = RocksStore(tmp_path, options, StoreMemory())
+    for file in (1, 2, 3):
+        rows |= await flushed(store, rows_of(file, 4))
+    before = blob_files(tmp_path)
+    await store.compact()
+    assert len(before) == 3 and blob_files(tmp_path) == before
+    assert content(store) == rows
+    await store.close()
+
+
+@both_kinds
+async def test_an_earlier_release_reads_a_checkpoint(tmp_path: Path, options) -> None:
+    """Goal: snapshots are whole, also for a node that writes no blob files."""
+    store = RocksStore(tmp_path / "store", options, StoreMemory())
+    rows = await flushed(store, rows_of(0, 4))
+    await store.checkpoint(str(tmp_path / "copy"))
+    await store.close()
+    copy = RocksStore(tmp_path / "copy", replace(options, blob_files=False), StoreMemory())
+    await copy.compact()
+    assert content(copy) == rows
+    await copy.close()
+
+
+@both_kinds
+async def test_a_few_rows_do_not_keep_their_files(tmp_path: Path, options, monkeypatch) -> None:
+    """Goal: deleted rows free their space. Method: one row of each file stays; several steps."""
+    monkeypatch.setattr(blobs, "WASTE_BYTES_MIN", MIB)
+    monkeypatch.setattr(blobs, "FILE_WASTE_BYTES", 0)
+    monkeypatch.setattr(blobs, "STEP_BYTES", 2 * MIB)
+    store, rows = RocksStore(tmp_path, options, StoreMemory()), {}
+    for file in range(8):
+        rows |= await flushed(store, rows_of(file, 16))
+    batch = store.batch()
+    batch.delete_range("data", b"001", b"999")
+    store.write(batch)
+    await store.compact_range("data", b"001", b"999")
+    await until(lambda: sum(blob_files(tmp_path).values()) <= MIB)
+    assert content(store) == {key: row for key, row in rows.items() if key < b"001"}
+    await store.close()
+
+
+async def test_rare_long_rows_do_not_make_ever_more_files(tmp_path: Path, monkeypatch) -> None:
+    """Goal: a quiet partition keeps few files, and compactions move no blobs afterwards."""
+    monkeypatch.setattr(blobs, "WASTE_BYTES_MIN", 8 * MIB)
+    store, rows = RocksStore(tmp_path, NO_LOG, StoreMemory()), {}
+    for file in range(9):
+        rows |= await flushed(store, rows_of(file, 1))
+    await until(lambda: not store._blobs.is_running)
+    assert len(merged := blob_files(tmp_path)) == 1
+    rows |= await flushed(store, rows_of(9, 1))
+    await store.compact()
+    assert merged.keys() < blob_files(tmp_path).keys()
+    assert content(store) == rows
+    await store.close()
+
+
+async def test_a_store_closes_during_a_collection(tmp_path: Path, monkeypatch) -> None:
+    """Goal: it releases its lock, and has all rows. Method: each flush begins a collection."""
+    monkeypatch.setattr(blobs, "FILE_WASTE_BYTES", 1 << 40)
+    rows = {}
+    for file in range(4):
+        store = RocksStore(tmp_path, NO_LOG, StoreMemory())
+        assert content(store) == rows
+        rows |= await flushed(store, rows_of(file, 64))
+        await store.close()
+
+
+@pytest.mark.parametrize(
+    ("use", "pays", "step_files"),
+    [
+        (BlobUse(0, 0, 0, 5000 * MIB), False, 1),
+        (BlobUse(4, 28 * MIB, 27 * MIB, 0), False, 4),
+        (BlobUse(100, 1600 * MIB, 700 * MIB, MIB), False, 8),
+        (BlobUse(100, 1600 * MIB, 800 * MIB, MIB), True, 8),
+        (BlobUse(100, 1600 * MIB, 1500 * MIB, 800 * MIB), True, 50),
+        (BlobUse(100, 1600 * MIB, 1500 * MIB, 5000 * MIB), False, 100),
+        (BlobUse(33, MIB, 0, MIB), True, 33),
+        (BlobUse(2, 512 * MIB, 500 * MIB, 0), True, 1),
+    ],
+)
+def test_a_collection_writes_less_than_it_frees(use: BlobUse, pays: bool, step_files: int) -> None:
+    assert (use.waste_share > 1, use.step_files) == (pays, step_files)
+
+
+def flip(file: Path, position: int) -> None:
+    data = bytearray(file.read_bytes())
+    data[position] ^= 0xFF
+    file.write_bytes(data)
+
+
+DAMAGES = {
+    "deleted": lambda file: file.unlink(),
+    "emptied": lambda file: file.write_bytes(b""),
+    "cut": lambda file: os.truncate(file, file.stat().st_size // 2),
+    "header": lambda file: flip(file, 1),
+    "row": lambda file: flip(file, file.stat().st_size // 2),
+    "footer": lambda file: flip(file, -1),
+}
+
+
+@both_kinds
+@pytest.mark.parametrize("damage", DAMAGES)
+async def test_a_damaged_blob_file_is_reported(tmp_path: Path, options, damage: str) -> None:
+    """Goal: reads raise the error that starts a repair, and never skip a row."""
+    store = RocksStore(tmp_path, options, StoreMemory())
+    [key] = await flushed(store, rows_of(0, 1))
+    await store.close()
+    [name] = blob_files(tmp_path)
+    DAMAGES[damage](tmp_path / name)
+    store = RocksStore(tmp_path, options, StoreMemory())
+    with pytest.raises(StoreDamaged):
+        store.get("data", key)
+    with pytest.raises(StoreDamaged):
+        content(store)
+    with pytest.raises(StoreDamaged):
+        store.scan("data", b"", b"\xff", rows_max=1, reverse=True)
+    await store.close()
