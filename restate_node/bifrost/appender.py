@@ -10,6 +10,10 @@ instead of 10). When a loglet ends, every batch that it did not acknowledge is a
 loglet, in the old order. So a batch can be in the log twice (written, but the acknowledgement was
 lost), but a later batch never overtakes it. The deduplication of the readers relies on this.
 
+If batches come from several callers at once, the appender gathers them for some more turns. That
+pause needs no timer, and follows the load: an idle loop passes these turns in microseconds, and a
+busy one does other work in them. A single caller never waits.
+
 A loglet that does not keep the order of its submissions receives one joined batch at a time.
 """
 
@@ -46,6 +50,7 @@ small records that cannot wait.
 """
 JOINED_BYTES_MAX: Final = 1024 * 1024
 JOINED_BATCHES_MAX: Final = 4096
+GATHERED_TURNS: Final = 5
 WINDOW_PAUSE_S: Final = 0.001
 BATCH_BYTES_MAX: Final = RECORD_BYTES_MAX + 64 * 1024
 """The appender rejects larger batches: their `Store` message would not fit into a frame."""
@@ -103,7 +108,10 @@ class Appender:
         self._outstanding = 0
         self._must_pause = False
         self._bytes = 0
-        self._send_scheduled = False
+        self._turns_left = 0
+        """Until the unsent batches leave. 0 if that is not scheduled."""
+        self._was_joined = False
+        """Whether the last submission had several batches."""
         self._retry_send: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
         self._room = Waiters()
@@ -141,9 +149,9 @@ class Appender:
         self._bytes += len(batch.body) + BATCH_OVERHEAD_BYTES
         if self._segment is None:
             self._wake.set()
-        elif not self._send_scheduled:
-            self._send_scheduled = True
-            self._loop.call_soon(self._send_gathered)
+        elif not self._turns_left:
+            self._turns_left = GATHERED_TURNS if self._outstanding or self._was_joined else 1
+            self._loop.call_soon(self._end_turn)
 
     async def append(self, batch: RecordBatch) -> Lsn:
         """Append and wait for the commit. Raises AppendFailed if the appender rejects the batch or
@@ -188,10 +196,13 @@ class Appender:
 
     # ------------------------------------------------------------ streaming
 
-    def _send_gathered(self) -> None:
-        """Send the batches of one turn of the event loop as one joined batch."""
-        self._send_scheduled = False
-        self._send()
+    def _end_turn(self) -> None:
+        """After the last turn, send the gathered batches as one."""
+        self._turns_left -= 1
+        if self._turns_left:
+            self._loop.call_soon(self._end_turn)
+        else:
+            self._send()
 
     def _send(self) -> None:
         while self._unsent and (segment := self._segment) is not None:
@@ -209,9 +220,13 @@ class Appender:
                 self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
             return False
         self._outstanding += 1
+        self._was_joined = len(members) > 1
         self._sent.append(members)
-        for _ in members:
-            self._unsent.popleft()
+        if len(members) == len(self._unsent):
+            self._unsent.clear()
+        else:
+            for _ in members:
+                self._unsent.popleft()
         return True
 
     def _send_again(self) -> None:
@@ -219,6 +234,8 @@ class Appender:
         self._send()
 
     def _joinable(self) -> list[_Pending]:
+        if self._bytes <= JOINED_BYTES_MAX:  # With their overhead, these are few enough, too.
+            return list(self._unsent)
         members: list[_Pending] = []
         size = 0
         for pending in self._unsent:
@@ -243,7 +260,7 @@ class Appender:
             self._fall_back(None if self._must_pause else segment.index)
         if self._state is _State.SETTLING and self._outstanding == 0:
             self._settled()
-        elif self._unsent:
+        elif self._unsent and self._turns_left <= 1:
             self._send()
 
     def _acknowledge(self, base: Lsn, members: list[_Pending], offset: LogletOffset) -> None:
