@@ -170,7 +170,8 @@ class Membership:
 
     def full_disks(self) -> Mapping[PlainNodeId, float]:
         """The nodes whose disk is full, and for how many seconds."""
-        return self._detector.full_disks(self._clock.monotonic())
+        detector = self._detector  # Each call asks twice, and almost always there are none.
+        return detector.full_disks(self._clock.monotonic()) if detector.knows_full_disks else {}
 
     def broken_links(self) -> tuple[BrokenLink, ...]:
         """The broken links between living members, those of other nodes included."""

@@ -55,8 +55,7 @@ class HttpVersion(Enum):
     """HTTP/2 with prior knowledge over `http://`; over `https://` what ALPN agrees on."""
 
 
-@dataclass(frozen=True, slots=True)
-class EndpointAddress:
+class EndpointAddress(msgspec.Struct, frozen=True, cache_hash=True):
     """Where a deployment answers, `http(s)://host[:port][/prefix]` or the ARN of a function, and
     how to speak to it.
     """

@@ -126,11 +126,10 @@ def check_command(entry: Entry) -> None:
 
 def completion_of(notification: Entry) -> int:
     """The completion id of a completion."""
-    match service_notifications.notification_id(notification):
-        case CompletionId(number):
-            return number
-        case other:
-            raise MalformedMessage(f"{other} where the completion of a command was expected")
+    identity = service_notifications.notification_id(notification)
+    if not isinstance(identity, CompletionId):
+        raise MalformedMessage(f"{identity} where the completion of a command was expected")
+    return identity.number
 
 
 def step_of(command: Entry) -> Step:

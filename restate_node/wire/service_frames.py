@@ -48,6 +48,11 @@ class FrameDecoder:
         """Whether the bytes so far end at the boundary of a frame."""
         return not (self._pending or self._is_broken)
 
+    @property
+    def missing_bytes(self) -> int:
+        """The rest of the frame that is arriving, or of its header."""
+        return self._needed_bytes - len(self._pending)
+
     def receive(self, data: bytes) -> Iterator[ServiceFrame]:
         """Yield the frames that `data` completes. Raises MessageTooLarge on reaching such a frame.
         The caller must exhaust the iterator before it calls again.

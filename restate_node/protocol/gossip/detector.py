@@ -129,6 +129,10 @@ class FailureDetector:
         peer = self._peers.get(node)
         return None if peer is None or peer.seen_at is None else max(0.0, now - peer.seen_at)
 
+    @property
+    def knows_full_disks(self) -> bool:
+        return bool(self._full_since)
+
     def full_disks(self, now: float) -> dict[PlainNodeId, float]:
         """The nodes whose disk is full, this node included, and for how many seconds."""
         return {node: now - since for node, since in self._full_since.items()}

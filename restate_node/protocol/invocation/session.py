@@ -101,6 +101,9 @@ class FrameReader(Protocol):
     @property
     def is_between_frames(self) -> bool: ...
 
+    @property
+    def missing_bytes(self) -> int: ...
+
 
 class ServiceCodec(StepCodec, Protocol):
     """Frames and control messages as bytes. Reading raises MalformedMessage."""
@@ -163,6 +166,11 @@ class Session:
             self._commands += is_command(entry.kind)
             if entry.kind in _STEP_KINDS:
                 self._steps.append(entry)
+
+    @property
+    def missing_bytes(self) -> int:
+        """So many bytes complete at most one message."""
+        return self._reader.missing_bytes
 
     def opening(self) -> Iterator[bytes]:
         """Start and journal, once, to be sent in this order before anything else. After it an SDK

@@ -13,7 +13,9 @@ Driven by `roles.worker.invoker.slots`.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 PER_FREE_SLOT_OF_SERVICE: Final = 7
 PER_FREE_SLOT_OF_DEPLOYMENT: Final = 15
@@ -21,7 +23,7 @@ ALWAYS_SHARED_FROM: Final = 1000
 """A node with this many slots keeps some free for services that are not registered yet."""
 
 
-class Holder(NamedTuple):
+class Holder(msgspec.Struct, frozen=True, gc=False):
     """The service of a run, and the deployment that gets its new calls."""
 
     service: str
@@ -42,7 +44,10 @@ class SlotShares:
 
     def may_take(self, holder: Holder, *, is_only_service: bool) -> bool:
         """A service without a run may take any free slot."""
-        free, held = self.limit - self.taken, self.held_by(holder.service)
+        free = self.limit - self.taken
+        if free > 1 and free > self.taken:  # Below half of the limit, no share is used up.
+            return True
+        held = self.held_by(holder.service)
         if not held or (is_only_service and self.limit < ALWAYS_SHARED_FROM):
             return free > 0
         return (

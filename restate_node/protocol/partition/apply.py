@@ -67,14 +67,15 @@ def apply(
     transaction: Transaction,
 ) -> list[Effect]:
     """Apply the record at that LSN, which MUST be the one after the last applied."""
-    transaction.put([tables.write_applied(partition.id, lsn)])
-    if envelope.dedup is not None and not _admit(partition.id, envelope.dedup, transaction):
+    if not _admit(partition.id, lsn, envelope.dedup, transaction):
         return []
     machine = Machine(partition, codec, transaction, envelope.at_ms)
-    _perform(machine, envelope.partition_key, envelope.command)
-    for partition_key, message in machine.messages:  # each may append further ones
-        _perform(machine, partition_key, message)
-    values.release_sent(machine, envelope.dedup)
+    machine.messages.append((envelope.partition_key, envelope.command))
+    for partition_key, command in machine.messages:  # each may append further ones
+        machine.partition_key = partition_key
+        _COMMANDS[type(command)](machine, command)
+    if machine.large_values:
+        values.release_sent(machine, envelope.dedup)
     if machine.scheduler is not None:
         start_admitted(machine)
     return machine.effects
@@ -88,14 +89,13 @@ def raise_format(partition: PartitionId, written: int, transaction: Transaction)
         transaction.put([tables.write_format(partition, written)])
 
 
-def _perform(machine: Machine, partition_key: int, command: wal.Command) -> None:
-    machine.partition_key = partition_key
-    _COMMANDS[type(command)](machine, command)
-
-
-def _admit(partition: PartitionId, dedup: wal.Dedup, transaction: Transaction) -> bool:
-    producer, number = producer_of(dedup), number_of(dedup)
-    if not is_new(tables.read_highest(transaction, partition, producer), number):
-        return False
-    transaction.put([tables.write_highest(partition, producer, number)])
-    return True
+def _admit(partition: PartitionId, lsn: Lsn, dedup: wal.Dedup | None, rows: Transaction) -> bool:
+    """Note the LSN, and the number of the writer. False if the record was seen before."""
+    applied = tables.write_applied(partition, lsn)
+    if dedup is not None:
+        producer, number = producer_of(dedup), number_of(dedup)
+        if is_new(tables.read_highest(rows, partition, producer), number):
+            rows.put((applied, tables.write_highest(partition, producer, number)))
+            return True
+    rows.put((applied,))
+    return dedup is None

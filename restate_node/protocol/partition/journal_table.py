@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import Final, assert_never
+from typing import Final
 
 import msgspec
 
@@ -22,7 +22,6 @@ from restate_node.types.execution.journal import (
     Entry,
     NotificationId,
     SignalIndex,
-    SignalName,
 )
 
 ENTRY: Final = b"jn"
@@ -174,12 +173,8 @@ def _entry_key(invocation: RawInvocationId, index: int) -> bytes:
 
 
 def _identity(identity: NotificationId) -> bytes:
-    match identity:
-        case CompletionId(number):
-            return _COMPLETION + _INDEX.pack(number)
-        case SignalIndex(number):
-            return _SIGNAL_INDEX + _INDEX.pack(number)
-        case SignalName(name):
-            return _SIGNAL_NAME + name.encode()
-        case _:
-            assert_never(identity)
+    if isinstance(identity, CompletionId):
+        return _COMPLETION + _INDEX.pack(identity.number)
+    if isinstance(identity, SignalIndex):
+        return _SIGNAL_INDEX + _INDEX.pack(identity.number)
+    return _SIGNAL_NAME + identity.name.encode()

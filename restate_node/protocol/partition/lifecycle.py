@@ -229,7 +229,8 @@ def add_notification(
     caller writes the record.
     """
     identity = machine.codec.notification_id(entry)
-    has_come = read_notification(machine.rows, invocation, identity) is not None
+    has_any = record.entries > record.commands
+    has_come = has_any and read_notification(machine.rows, invocation, identity) is not None
     if has_come and not is_repeatable(identity):
         return record, False
     index = record.entries
@@ -299,10 +300,11 @@ def _keep(
         inbox_number=None,
         waiters=(),
     )
-    if ended.is_hidden and record.target.scope:
-        machine.flow.move(invocation, None)
-    if ended.is_hidden and record.has_begun:
-        _clear_workflow(machine, invocation, record)
+    if ended.is_hidden:
+        if record.target.scope:
+            machine.flow.move(invocation, None)
+        if record.has_begun:
+            _clear_workflow(machine, invocation, record)
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
     if not kept_ms and record.origin is Origin.INGRESS:
         kept_ms = ANSWER_KEPT_MS

@@ -103,7 +103,9 @@ class Machine:
         self.now_ms = now_ms
         self.effects: list[Effect] = []
         self.messages: list[tuple[int, Command]] = []
-        self.large_values = tables.read_large_values(rows, partition.id)
+        if rows.large_values is None:
+            rows.large_values = tables.read_large_values(rows, partition.id)
+        self.large_values = rows.large_values
         """Most partitions have none, and need not count holders."""
         self.scheduler: Scheduler | None = None
         """None while the record has not touched a scope."""
@@ -140,7 +142,7 @@ class Machine:
 
     def count_large_values(self, added: int) -> None:
         """A large value was added (1) or deleted (-1)."""
-        self.large_values += added
+        self.large_values = self.rows.large_values = self.large_values + added
         self.put(tables.write_large_values(self.partition.id, self.large_values))
 
     def send(self, partition_key: int, command: Command) -> None:

@@ -15,11 +15,13 @@ from restate_node.protocol.partition.tables import Mutation, TableReader, rows_b
 class Transaction(Overlay):
     """A TableReader over another one; collects mutations until it is committed."""
 
-    __slots__ = ("_base",)
+    __slots__ = ("_base", "large_values")
 
     def __init__(self, base: TableReader) -> None:
         Overlay.__init__(self)
         self._base = base
+        self.large_values: int | None = None
+        """Their number, which each record needs. `Machine` reads it once, and keeps it here."""
 
     def put(self, mutations: Iterable[Mutation]) -> None:
         """Change rows; visible to reads at once."""

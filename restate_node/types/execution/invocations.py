@@ -23,7 +23,7 @@ RawInvocationId = NewType("RawInvocationId", bytes)
 """Partition key (8 bytes), uuid (16 bytes), both big-endian."""
 
 RAW_ID_BYTES: Final = 24
-_TEXTS_MAX: Final = 4096
+_TEXTS_MAX: Final = 1024
 
 
 def raw_id(partition_key: int, uuid: int) -> RawInvocationId:

@@ -48,11 +48,9 @@ class RecordBatch(msgspec.Struct, frozen=True, gc=False):
 
 def pack(records: Sequence[bytes]) -> RecordBatch:
     """Join records into a batch."""
-    pack_length = _LENGTH.pack
     parts: list[bytes] = []
     for record in records:
-        parts.append(pack_length(len(record)))
-        parts.append(record)
+        parts += _LENGTH.pack(len(record)), record
     return RecordBatch(len(records), b"".join(parts))
 
 

@@ -49,7 +49,7 @@ def keep_piece(machine: Machine, command: KeepPiece) -> None:
 
 def release_sent(machine: Machine, applied: Dedup | None) -> None:
     """After its message, another partition no longer holds the value that it has sent."""
-    if machine.large_values and isinstance(applied, PartitionProducer):
+    if isinstance(applied, PartitionProducer):
         machine.put(held_by_sender(applied.partition, None))
 
 

@@ -253,6 +253,8 @@ class Attempt:
         return None
 
     async def _parse(self, session: Session, data: bytes) -> AttemptResult | None:
+        if len(data) <= session.missing_bytes:  # All of it belongs to one message.
+            return await self._act(session.receive(data))
         for start in range(0, len(data), PARSED_BYTES_MAX):
             events = session.receive(data[start : start + PARSED_BYTES_MAX])
             if (result := await self._act(events)) is not None:
@@ -266,7 +268,8 @@ class Attempt:
             return None
         if self._memory.size_bytes:
             await asyncio.sleep(0)
-        await self._context.log.room()
+        if self._context.log.is_full:
+            await self._context.log.room()
         return self._take(events)
 
     def _new_reference(self) -> Reference:

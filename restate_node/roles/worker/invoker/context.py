@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from random import Random
 from typing import Protocol
@@ -92,7 +92,7 @@ class Run(Protocol):
     number: int
     memory: Share
 
-    async def beginning(self, destination: Destination) -> SessionBegin:
+    def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:
         """Read journal and state, and hold memory for them. Large ones take several turns of the
         loop. The result shows both as they are when it returns.
         """
@@ -109,6 +109,11 @@ class Run(Protocol):
 
 class RunLog(Protocol):
     """Where runs report to: the partition's log."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether reports have to wait for `room`."""
+        ...
 
     async def room(self) -> None:
         """Wait until there is room for another report. Cancellation-safe."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Awaitable
 from typing import Final
 
 import structlog
@@ -223,9 +224,9 @@ class InvocationRun:
             return self._span.aimed_at(destination)
         return self._journal.trace_headers()
 
-    async def beginning(self, destination: Destination) -> SessionBegin:
+    def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:
         """See `Run`."""
-        return await self._journal.beginning(destination, self.failures)
+        return self._journal.beginning(destination, self.failures)
 
     # ------------------------------------------------------------ failures
 

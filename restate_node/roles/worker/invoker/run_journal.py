@@ -84,10 +84,11 @@ class RunJournal:
 
     async def beginning(self, destination: Destination, failures: int) -> SessionBegin:
         """See `Run.beginning`. `failures` is the number of attempts that made no progress."""
-        ahead = await self._read_ahead()
+        record = self._record()
+        ahead = await self._read_ahead() if record.entries > ENTRIES_PER_TURN_MAX else []
         if not destination.has_state:
             return await self._with_memory(destination, failures, ahead, None)
-        owner = owner_of(self._invocation, self._record())
+        owner = owner_of(self._invocation, record)
         with closing(EagerState(self._context, owner, destination.handler.preload)) as state:
             await state.read(self._memory)
             return await self._with_memory(destination, failures, ahead, state)

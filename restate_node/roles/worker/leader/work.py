@@ -189,6 +189,11 @@ class LeaderWork:
 
     # ------------------------------------------------------------ reports of attempts
 
+    @property
+    def is_full(self) -> bool:
+        """See `RunLog`."""
+        return self._term.appender.is_full
+
     async def room(self) -> None:
         """See `RunLog`."""
         await self._term.appender.room()

@@ -115,10 +115,10 @@ class BufferedRows:
         for start, end in cleared:
             batch.delete_range(FAMILY, start, end)
         for key in sorted(changes):  # RocksDB inserts neighbours faster
-            if (row := changes[key]) is None:
-                batch.delete(FAMILY, key)
-            else:
+            if (row := changes[key]) is not None:
                 batch.put(FAMILY, key, row)
+            elif self._recent.get(key, b"") is not None:  # Most locks come and go unwritten.
+                batch.delete(FAMILY, key)
         self._store.write(batch)
         self._unwritten = Overlay()
         self._remember(changes)

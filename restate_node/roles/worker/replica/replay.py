@@ -38,7 +38,7 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types import metrics
 from restate_node.types.backoff import jittered
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import Format, NewerFormat
 from restate_node.types.log import records
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import ReplayStatus
@@ -172,12 +172,14 @@ class Replay:
             context.services.meters.summaries,
         )
         count, size_bytes, now_s = 0, 0, clock.monotonic()
-        due_s = now_s + SLICE_S_MAX
+        due_s, known_format = now_s + SLICE_S_MAX, Format.FIRST
         for lsn, record in rest:
             envelope = decode_record(record)
             if not isinstance(envelope, Envelope):
                 raise self._unreadable(Lsn(lsn), envelope)
-            raise_format(partition.id, format_of_record(record), transaction)
+            if (written := format_of_record(record)) > known_format:
+                raise_format(partition.id, written, transaction)
+                known_format = written
             try:
                 effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
             except (StoreError, NewerFormat):
