@@ -287,3 +287,14 @@ def former_names(package: str) -> Callable[[str], Any]:
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     return find
+
+
+def names_now_in(module: str, *names: str) -> Callable[[str], Any]:
+    """The `__getattr__` of a module from which these names have moved."""
+
+    def find(name: str) -> Any:
+        if name not in names:
+            raise AttributeError(name)
+        return getattr(import_module(module), name)
+
+    return find

@@ -46,7 +46,7 @@ from restate_node.node.reloading.provider_keys import ProviderKeys
 from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
 from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.edges import grpc_handlers, node_ctl, pages
-from restate_node.node.serving.http_ports import admin_server, main_ingress_server
+from restate_node.node.serving.http_ports import ADMIN_MODULE, admin_server, main_ingress_server
 from restate_node.node.serving.metrics import keep_sampling
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
@@ -65,6 +65,7 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, OpenObjects, StoreError
 from restate_node.runtime.processes import Processes
 from restate_node.runtime.real.clock import RealClock
+from restate_node.runtime.real.control_plane.application import GRPC_MODULE
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
 from restate_node.runtime.real.disk import RealDisk
@@ -73,6 +74,7 @@ from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.host.processor_load import ProcessorLoad
 from restate_node.runtime.real.host.service_manager import ServiceManager
 from restate_node.runtime.real.http.server import HttpServer
+from restate_node.runtime.real.late import import_in_thread
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.objects.store import open_objects, open_url
 from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
@@ -321,6 +323,14 @@ async def _serve_clients(
     reached.listening.set()
     await _announce(node, addresses, security.open_ports(addresses, node.live.options))
     reached.serving.set()
+    await import_late_parts(node)
+
+
+async def import_late_parts(node: Node) -> None:
+    """Do not wait for their first requests: by then, another release may have been installed."""
+    await import_in_thread(GRPC_MODULE)
+    if node.has_role(Role.ADMIN):
+        await import_in_thread(ADMIN_MODULE)
 
 
 def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> list[NamedAddress]:

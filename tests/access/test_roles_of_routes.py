@@ -13,7 +13,7 @@ from typing import Any, get_args
 import grpc
 import pytest
 
-from restate_node.node.serving.edges import admin_api, admin_api_with_page
+from restate_node.node.serving.admin_api import admin_api, admin_api_with_page
 from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.roles.http_ingress.paths import HealthPath, RequestPath
 from restate_node.runtime.services import HttpVersion

@@ -7,8 +7,7 @@ field of that model is `Any`: values stay as they were written, because our own 
 key, the source and the remedy, and because aliases in kebab case break its `env_prefix`. Keys are
 therefore turned to snake case on the way in and back to kebab case on the way out.
 
-It is imported only here and only while loading: measured, it adds 8.6 MB to the resident memory of
-a node that has imported everything else it needs.
+It is imported only if two sources give the same option. It takes 0.15 s of the start, and 8.6 MB.
 """
 
 from __future__ import annotations
@@ -33,6 +32,15 @@ def merged(
     file: Mapping[str, Any], environ: Mapping[str, str], flags: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Dotted key and raw value of every option that was given; other keys are left out."""
+    given = {**file, **environ, **flags}
+    if len(given) < len(file) + len(environ) + len(flags):
+        return _by_precedence(file, environ, flags)
+    return {key: given[key] for key in known_keys() if key in given}
+
+
+def _by_precedence(
+    file: Mapping[str, Any], environ: Mapping[str, str], flags: Mapping[str, Any]
+) -> dict[str, Any]:
     from pydantic import create_model
     from pydantic_settings import (
         BaseSettings,

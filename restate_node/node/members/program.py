@@ -25,6 +25,7 @@ from restate_node.node.process import (
     StartError,
     build_node,
     exit_code,
+    import_late_parts,
     keep_diagnosing,
     serve_fabric_port,
     unix_sockets,
@@ -128,6 +129,7 @@ class _FurtherMember:
             await self._server.started.wait()
         self.serving.set()
         logger.info("member serves", pid=os.getpid(), fabric=node.options.advertised_address)
+        await import_late_parts(node)
 
     @property
     def server(self) -> HttpServer:

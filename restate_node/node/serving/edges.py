@@ -1,4 +1,4 @@
-"""The servers of a node: gRPC methods and pages on the fabric port, and the admin API.
+"""The servers of a node: gRPC methods and pages on the fabric port.
 
 The handlers are plain classes of the roles. This module only assigns them to paths, and to the
 methods in the table that `protos/generate.py` writes: `find_tail` serves `FindTail`.
@@ -11,19 +11,15 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
-from urllib.parse import urlsplit
 
-from restate_node import RESTATE_VERSION, __version__
-from restate_node.cluster.rule_store import RuleStore
+from restate_node.former_paths import names_now_in
 from restate_node.node.diagnosing.service import DiagnosisService
-from restate_node.node.ingress.server import ingress_api
 from restate_node.node.node import Node
 from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
 from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.metrics import registry_of
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
-from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.grpc.log_reading import LogReading
@@ -31,18 +27,7 @@ from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, Ope
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.grpc.schedule_service import ScheduleService
-from restate_node.roles.admin.invocation_control import InvocationControl
-from restate_node.roles.admin.page.activity import Activity
-from restate_node.roles.admin.page.application import PageApplication, PageSources
-from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
-from restate_node.roles.admin.rest.cluster import About
-from restate_node.roles.admin.rest.web_pages import PageRule
-from restate_node.roles.admin.sql.endpoint import query_endpoint
-from restate_node.roles.admin.sql.engine import QueryEngine
-from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.sql.query_service import QueryService
-from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.log_server.control_plane import LogServerSvc
 from restate_node.roles.metadata_server.control_plane import (
     MetadataProxyHandlers,
@@ -52,7 +37,6 @@ from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandler
 from restate_node.roles.worker.backup.control_plane import BackupSvc, reported
 from restate_node.roles.worker.comparison.control_plane import IntegritySvc
 from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
-from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.ports import Disk
 from restate_node.runtime.real.control_plane.handlers import (
     TIMEOUT_MS_DEFAULT,
@@ -73,7 +57,6 @@ from restate_node.types.messages.backups import RestoreOrder
 from restate_node.types.messages.grpc_methods import StreamMethod
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.nodes import Role
-from restate_node.types.options.node import NodeOptions
 from restate_node.wire.pb.backup_pb2 import Report, RestoreRequest
 from restate_node.wire.pb.methods import BackupSvc as BackupMethods
 from restate_node.wire.pb.methods import (
@@ -89,6 +72,10 @@ from restate_node.wire.pb.methods import IntegritySvc as IntegrityMethods
 from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
 
 Handlers = TypeVar("Handlers")
+
+__getattr__ = names_now_in(
+    "restate_node.node.serving.admin_api", "admin_api", "admin_api_with_page"
+)
 
 LONG_TIMEOUT_MS: Final = 60 * 60 * 1000
 """The maximum of `restatectl --request-timeout`. The client decides how long it waits."""
@@ -181,75 +168,6 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
         rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
     return rows
-
-
-def admin_api(node: Node) -> AsgiApplication:
-    """The admin API of a node that is ready."""
-    assert node.ports.services is not None, "an admin node can call services"
-    ingress = node.options.ingress.advertised_address
-    registry = SchemaRegistry(
-        node.cache,
-        node.client,
-        node.ports.services,
-        node.clock,
-        node.ports.stream(),
-        node.synchronize,
-    )
-    return AdminApplication(
-        AdminSources(
-            about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
-            defaults=node.live.handler_defaults,
-            gate=node.live.gates.admin,
-            nodes=node.cache.nodes,
-            registry=registry,
-            services=node.ports.services,
-            patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
-            controls=InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format),
-            schedules=schedule_control(node, node.ports.stream()),
-            flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
-            page_rule=_page_rule(node.options),
-            query=query_endpoint(_query_engine(node)),
-            no_room=node.disk_watch.no_room,
-        )
-    )
-
-
-def admin_api_with_page(node: Node) -> AsgiApplication:
-    """The admin API behind the web page, unless the page is disabled."""
-    if node.options.admin.disable_web_ui:
-        return admin_api(node)
-    return PageApplication(
-        PageSources(
-            node_name=node.options.node_name or "",
-            read_only=node.options.admin.web_ui_read_only,
-            rule=_page_rule(node.options),
-            cluster=_admin(node).sources,
-            facts=node.doctor.recent,
-            activity=Activity(_query_engine(node), node.clock),
-            clock=node.clock,
-            gates=node.live.gates,
-            ingress=ingress_api(node.ingress_parts(), node.live.gates.page_calls),
-            admin_api=admin_api(node),
-        )
-    )
-
-
-def _page_rule(options: NodeOptions) -> PageRule:
-    listeners = (options, options.admin, options.ingress)
-    addresses = [str(listener.advertised_address or "") for listener in listeners]
-    hosts = [urlsplit(address).hostname or "" for address in addresses]
-    return PageRule([*options.admin.allowed_hosts, *filter(None, hosts)])
-
-
-def _query_engine(node: Node) -> QueryEngine:
-    return user_engine(
-        node.cache,
-        node.parts.membership,
-        node.fabric,
-        lambda: node.cache.schema.value,
-        node.queries,
-        rules=RuleStore(node.client).read,
-    )
 
 
 def _advertised(node: Node) -> list[NamedAddress]:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from restate_node.node.ingress.server import ingress_server
 from restate_node.node.node import Node
-from restate_node.node.serving.edges import admin_api_with_page
 from restate_node.node.stop_times import StopTimes
-from restate_node.roles.admin.rest.exchange import error_answer
+from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.server import (
     HttpServer,
@@ -18,10 +18,12 @@ from restate_node.runtime.real.http.server import (
     PortSharing,
     options_within,
 )
+from restate_node.runtime.real.late import LateApplication
 from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsPort
 
+ADMIN_MODULE: Final = "restate_node.node.serving.admin_api"
 ADMIN_PART: Final = 4
 """This port has few clients, so its part of the open files is that much smaller."""
 
@@ -85,8 +87,21 @@ def admin_server(
         drain_s=StopTimes.of(node.options).requests_s,
     )
     options = options_within(open_files_max() // ADMIN_PART, limits)
+    application = LateApplication(ADMIN_MODULE, partial(_admin_application, node))
     server = HttpServer(
-        "admin API", admin_api_with_page(node), error_answer, address, socket_path, options, tls=tls
+        "admin API", application, _admin_error, address, socket_path, options, tls=tls
     )
     node.live.follow(lambda new: server.limit_requests(new.admin.concurrent_api_requests_limit))
     return server
+
+
+def _admin_application(node: Node) -> AsgiApplication:
+    from restate_node.node.serving.admin_api import admin_api_with_page
+
+    return admin_api_with_page(node)
+
+
+def _admin_error(status: int, message: str) -> tuple[Headers, bytes]:
+    from restate_node.roles.admin.rest.exchange import error_answer
+
+    return error_answer(status, message)

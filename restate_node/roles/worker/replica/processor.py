@@ -72,7 +72,7 @@ from restate_node.types.partitions import Partition
 
 logger = structlog.get_logger(__name__)
 
-OPENING_GAP_S: Final = 0.01
+OPENING_GAP_S: Final = 0.004
 CLOSE_TIMEOUT_S: Final = 5.0
 RESTART_PAUSE_S: Final = 0.25
 PARKED_PAUSE_S: Final = 2.0

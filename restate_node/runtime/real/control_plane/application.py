@@ -15,19 +15,21 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from urllib.parse import quote, unquote
 
 import structlog
 
 from restate_node.runtime.asgi import Headers, Message, Receive, Scope, Send
-from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
+from restate_node.runtime.real.late import LateApplication
 from restate_node.types.messages.grpc_methods import COMMAND_HEADER, USER_HEADER
 from restate_node.types.messages.grpc_status import StatusCode
 
 logger = structlog.get_logger(__name__)
 
+GRPC_MODULE = "restate_node.runtime.real.control_plane.endpoints"
 GRPC_CONTENT_TYPE = b"application/grpc"
 TEXT = "text/plain; charset=utf-8"
 PAGE_TIMEOUT_S = 10.0
@@ -75,7 +77,7 @@ class Application:
         if len(self._handlers) != len(handlers):
             raise ValueError("two handlers have the same path: remove one")
         self._pages = dict(pages)
-        self._endpoints: Any = GrpcEndpoints(self._handlers, message_bytes_max)
+        self._endpoints = LateApplication(GRPC_MODULE, partial(self._grpc, message_bytes_max))
         self._body_timeout_s = body_timeout_ms / 1000
         self._is_admitted = is_admitted
 
@@ -91,6 +93,11 @@ class Application:
             await self._endpoints(scope, call.receive, call.send)
         else:
             await answer_status(send, StatusCode.UNIMPLEMENTED, f"unknown method {path}")
+
+    def _grpc(self, message_bytes_max: int) -> Any:
+        from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
+
+        return GrpcEndpoints(self._handlers, message_bytes_max)
 
     async def _refuse(self, scope: Scope, send: Send) -> None:
         """Without the secret, callers learn only whether the node is healthy, as probes need it."""

@@ -1,0 +1,96 @@
+"""Builds the admin API and the web page from the parts of a node."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+from restate_node import RESTATE_VERSION, __version__
+from restate_node.cluster.rule_store import RuleStore
+from restate_node.node.ingress.server import ingress_api
+from restate_node.node.node import Node
+from restate_node.node.schedules import schedule_control
+from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.invocation_control import InvocationControl
+from restate_node.roles.admin.page.activity import Activity
+from restate_node.roles.admin.page.application import PageApplication, PageSources
+from restate_node.roles.admin.registry import SchemaRegistry
+from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
+from restate_node.roles.admin.rest.cluster import About
+from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.sql.endpoint import query_endpoint
+from restate_node.roles.admin.sql.engine import QueryEngine
+from restate_node.roles.admin.sql.engines import user_engine
+from restate_node.roles.admin.state_patch import StatePatcher
+from restate_node.runtime.asgi import AsgiApplication
+from restate_node.types.options.node import NodeOptions
+
+
+def admin_api(node: Node) -> AsgiApplication:
+    """The admin API of a node that is ready."""
+    assert node.ports.services is not None, "an admin node can call services"
+    ingress = node.options.ingress.advertised_address
+    registry = SchemaRegistry(
+        node.cache,
+        node.client,
+        node.ports.services,
+        node.clock,
+        node.ports.stream(),
+        node.synchronize,
+    )
+    return AdminApplication(
+        AdminSources(
+            about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
+            defaults=node.live.handler_defaults,
+            gate=node.live.gates.admin,
+            nodes=node.cache.nodes,
+            registry=registry,
+            services=node.ports.services,
+            patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
+            controls=InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format),
+            schedules=schedule_control(node, node.ports.stream()),
+            flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
+            page_rule=_page_rule(node.options),
+            query=query_endpoint(_query_engine(node)),
+            no_room=node.disk_watch.no_room,
+        )
+    )
+
+
+def admin_api_with_page(node: Node) -> AsgiApplication:
+    """The admin API behind the web page, unless the page is disabled."""
+    if node.options.admin.disable_web_ui:
+        return admin_api(node)
+    admin = node.parts.admin
+    assert admin is not None, "only an admin node serves this"
+    return PageApplication(
+        PageSources(
+            node_name=node.options.node_name or "",
+            read_only=node.options.admin.web_ui_read_only,
+            rule=_page_rule(node.options),
+            cluster=admin.sources,
+            facts=node.doctor.recent,
+            activity=Activity(_query_engine(node), node.clock),
+            clock=node.clock,
+            gates=node.live.gates,
+            ingress=ingress_api(node.ingress_parts(), node.live.gates.page_calls),
+            admin_api=admin_api(node),
+        )
+    )
+
+
+def _page_rule(options: NodeOptions) -> PageRule:
+    listeners = (options, options.admin, options.ingress)
+    addresses = [str(listener.advertised_address or "") for listener in listeners]
+    hosts = [urlsplit(address).hostname or "" for address in addresses]
+    return PageRule([*options.admin.allowed_hosts, *filter(None, hosts)])
+
+
+def _query_engine(node: Node) -> QueryEngine:
+    return user_engine(
+        node.cache,
+        node.parts.membership,
+        node.fabric,
+        lambda: node.cache.schema.value,
+        node.queries,
+        rules=RuleStore(node.client).read,
+    )
