@@ -22,7 +22,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 from itertools import count
@@ -58,8 +57,7 @@ BATCH_OVERHEAD_BYTES: Final = 400
 """Memory of a waiting batch, in addition to its body."""
 
 
-@dataclass(frozen=True, slots=True)
-class OpenSegment:
+class OpenSegment(msgspec.Struct, frozen=True):
     """The segment that accepts appends."""
 
     index: SegmentIndex

@@ -16,11 +16,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from random import Random
 from typing import Final, assert_never
 from weakref import WeakSet
 
+import msgspec
 import structlog
 
 from restate_node.bifrost.appender import Appender, OpenSegment
@@ -79,16 +79,14 @@ FORCED_SEAL_WAIT_S: Final = 3.0
 """How long a forced seal waits for log servers, which may be lost permanently."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundTail:
+class FoundTail(msgspec.Struct, frozen=True):
     """Where a log ends, and in which segment."""
 
     segment: SegmentIndex
     tail: LogTail
 
 
-@dataclass(frozen=True, slots=True)
-class SegmentRequest:
+class SegmentRequest(msgspec.Struct, frozen=True):
     """Properties of the next segment. Omitted ones are chosen automatically."""
 
     replication: ReplicationProperty | None = None
@@ -99,8 +97,7 @@ class SegmentRequest:
 ANY_SEGMENT: Final = SegmentRequest()
 
 
-@dataclass(frozen=True, slots=True)
-class Reconfigured:
+class Reconfigured(msgspec.Struct, frozen=True):
     """Result of a reconfiguration: the sealed segment, its tail, and the next segment."""
 
     sealed: Segment

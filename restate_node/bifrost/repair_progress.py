@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
+import msgspec
+
 from restate_node.protocol.log.server_repair import CopyStep
 from restate_node.types.ids import LogId, LogletId
 from restate_node.types.nodes import StorageState
@@ -32,8 +34,7 @@ class RepairRefused(Exception):
     """The log server cannot be repaired now. The message tells the operator why."""
 
 
-@dataclass(frozen=True, slots=True)
-class PlannedCopy:
+class PlannedCopy(msgspec.Struct, frozen=True):
     """A copy that a dry run would have made."""
 
     log: LogId

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
+
+import msgspec
 
 from restate_node.cluster.metadata_inquiry import authority
 from restate_node.fabric.fabric import Fabric
@@ -32,8 +33,7 @@ ANSWER_S_MAX: Final = 1.0
 LOCALHOST: Final = "localhost"
 
 
-@dataclass(frozen=True, slots=True)
-class _Target:
+class _Target(msgspec.Struct, frozen=True):
     """An address to ask, and its source."""
 
     address: str

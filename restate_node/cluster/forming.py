@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from random import Random
 from typing import Final
+
+import msgspec
 
 from restate_node.cluster.address_round import AddressRound
 from restate_node.cluster.metadata_cache import MetadataCache
@@ -49,8 +50,7 @@ SERVERS_MAX: Final = 16
 KNOWN_MAX: Final = 128
 
 
-@dataclass(frozen=True, slots=True)
-class Starter:
+class Starter(msgspec.Struct, frozen=True):
     """The node that looks for its cluster."""
 
     name: str
@@ -62,8 +62,7 @@ class Starter:
     """Returns whether its data belongs to a cluster. None while that is unknown."""
 
 
-@dataclass(frozen=True, slots=True)
-class Origin:
+class Origin(msgspec.Struct, frozen=True):
     """How a restored cluster begins."""
 
     fingerprint: int
@@ -71,8 +70,7 @@ class Origin:
     held_since_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class FoundingOrder:
+class FoundingOrder(msgspec.Struct, frozen=True):
     """An operator's order to found a cluster. `done` tells whether this node has founded it."""
 
     wanted: ClusterConfiguration

@@ -20,6 +20,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, assert_never
 
+import msgspec
+
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import AllRefused, MetadataUnavailable, NotProvisioned
 from restate_node.types.ids import PlainNodeId
@@ -55,8 +57,7 @@ class Finding(Enum):
     """The server belongs to another cluster, or rejects this node."""
 
 
-@dataclass(frozen=True, slots=True)
-class Answered:
+class Answered(msgspec.Struct, frozen=True):
     """The result of a request, and the server that returned it."""
 
     answer: ValueFound | VersionFound | Executed

@@ -38,6 +38,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+import msgspec
+
 from restate_node.types.messages.forming import Introduction, Standing
 
 ABSENT_AFTER_S: Final = 10.0
@@ -61,8 +63,7 @@ class AskedAddress:
     """Found through a name that may resolve to more nodes later."""
 
 
-@dataclass(frozen=True, slots=True)
-class KnownProcess:
+class KnownProcess(msgspec.Struct, frozen=True):
     """The latest information about another process."""
 
     who: Introduction
@@ -87,15 +88,13 @@ class Look:
     now: float
 
 
-@dataclass(frozen=True, slots=True)
-class Join:
+class Join(msgspec.Struct, frozen=True):
     """A cluster exists. These addresses serve its metadata."""
 
     servers: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Claim:
+class Claim(msgspec.Struct, frozen=True):
     """Ask all addresses again at once, with this standing."""
 
     standing: Standing
@@ -106,16 +105,14 @@ class Found:
     """Found the cluster now, before answering any other message."""
 
 
-@dataclass(frozen=True, slots=True)
-class Wait:
+class Wait(msgspec.Struct, frozen=True):
     """Ask again later, with this standing. `reason` is for operators."""
 
     reason: str
     standing: Standing
 
 
-@dataclass(frozen=True, slots=True)
-class WrongCluster:
+class WrongCluster(msgspec.Struct, frozen=True):
     """Every configured address belongs to another cluster: waiting does not help."""
 
     reason: str

@@ -12,7 +12,8 @@ one answers with the newest version that both speak. If there is none, it names 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from restate_node import __version__
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
@@ -28,8 +29,7 @@ KnownGeneration = Callable[[PlainNodeId], int]
 """Returns the newest known generation of a node, or 0 if the node is unknown."""
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(msgspec.Struct, frozen=True):
     """The identity of this process. `node` is None before joining, `fingerprint` is 0 while
     unknown.
     """

@@ -13,6 +13,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
+import msgspec
+
 from restate_node.protocol.cluster_format import cluster_format
 from restate_node.types.cluster_configuration import ClusterConfiguration
 from restate_node.types.data_format import Feature, format_of, objection
@@ -44,16 +46,14 @@ class JoiningProcess:
     auto_join_metadata: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class Joined:
+class Joined(msgspec.Struct, frozen=True):
     """The configuration to write, and the identity that this process has in it."""
 
     configuration: NodesConfiguration
     me: GenerationalNodeId
 
 
-@dataclass(frozen=True, slots=True)
-class JoinRefused:
+class JoinRefused(msgspec.Struct, frozen=True):
     """This process can never join like this; the reason says what to change."""
 
     reason: str

@@ -21,9 +21,10 @@ Driven by the leader's duty of a partition processor (`roles.worker.leader.elect
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final
+
+import msgspec
 
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch
 from restate_node.types.partitions import NO_EPOCH
@@ -78,8 +79,7 @@ class ElectionOutcome(Enum):
     """This node was leader or candidate, and another node has replaced it."""
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionLeader:
+class PartitionLeader(msgspec.Struct, frozen=True):
     """The leader of a partition and its epoch."""
 
     node: GenerationalNodeId

@@ -20,9 +20,10 @@ Driven by `node.members`.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final
+
+import msgspec
 
 from restate_node.types.options.settings import MEBIBYTE
 
@@ -31,8 +32,7 @@ AUTOMATIC_MAX: Final = 12
 AUTOMATIC_BYTES_MIN: Final = 512 * MEBIBYTE
 
 
-@dataclass(frozen=True, slots=True)
-class MemberPlan:
+class MemberPlan(msgspec.Struct, frozen=True):
     """The members of one host."""
 
     wanted: int

@@ -20,7 +20,6 @@ the waiting client.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import assert_never
 
 import msgspec
@@ -50,8 +49,7 @@ from restate_node.types.metadata_kv import (
 from restate_node.types.raft import Index
 
 
-@dataclass(frozen=True, slots=True)
-class MetadataLimits:
+class MetadataLimits(msgspec.Struct, frozen=True):
     """All replicas must have the same limits, because they affect the outcomes."""
 
     keys_max: int = 65_536

@@ -5,8 +5,9 @@ Driven by `node.process`, which measures the machine.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from restate_node.types.options.settings import MEBIBYTE
 
@@ -17,8 +18,7 @@ MEMORY_PART: Final = 8
 PROCESS_BYTES_MIN: Final = 192 * MEBIBYTE
 
 
-@dataclass(frozen=True, slots=True)
-class ProcessPlan:
+class ProcessPlan(msgspec.Struct, frozen=True):
     """The processes of one node."""
 
     ingress_count: int

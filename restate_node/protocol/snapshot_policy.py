@@ -14,6 +14,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+import msgspec
+
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 
 JITTER_RATIO_MAX: Final = 0.1
@@ -28,8 +30,7 @@ class SnapshotPolicy:
     records: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class NewestSnapshot:
+class NewestSnapshot(msgspec.Struct, frozen=True):
     """The newest snapshot of the partition in the repository."""
 
     min_applied_lsn: Lsn

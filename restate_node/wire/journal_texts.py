@@ -99,8 +99,7 @@ class EntryText:
         return next(_values_in(self.content), None)
 
 
-@dataclass(frozen=True, slots=True)
-class LargeText:
+class LargeText(msgspec.Struct, frozen=True):
     """A JSON text that takes long to write."""
 
     _content: dict[str, Any]
@@ -123,8 +122,7 @@ class LargeText:
         return "".join(parts)
 
 
-@dataclass(frozen=True, slots=True)
-class Called:
+class Called(msgspec.Struct, frozen=True):
     """Facts about a called invocation that are not in the caller's entry."""
 
     invocation: RawInvocationId | None = None

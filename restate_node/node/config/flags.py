@@ -149,8 +149,8 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _documentation(key: str) -> str:
-    found = {name: about.documentation for name, about, _ in walk(NodeOptions())}
-    return found[key].replace("%", "%%")
+    found = next(about for name, about, _ in walk(NodeOptions()) if name == key)
+    return found.documentation.replace("%", "%%")
 
 
 def _name(key: str) -> str:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
 from random import Random
 from typing import Final
 
@@ -46,8 +45,7 @@ VIEW_AGE_S_MAX: Final = 10.0
 """With an older view, the process rejects new calls and fails health checks."""
 
 
-@dataclass(frozen=True, slots=True)
-class ChildPorts:
+class ChildPorts(msgspec.Struct, frozen=True):
     """The environment of an ingress process."""
 
     clock: Clock

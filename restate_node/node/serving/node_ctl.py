@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final, Protocol
 
@@ -112,8 +111,7 @@ class AddressKind(IntEnum):
     UNIX = 3
 
 
-@dataclass(frozen=True, slots=True)
-class NamedAddress:
+class NamedAddress(msgspec.Struct, frozen=True):
     """Where one server of the node listens, or is reached by others.
 
     Names are `http-ingress-server`, `admin-api-server` and `message-fabric-server`.
@@ -124,8 +122,7 @@ class NamedAddress:
     kind: AddressKind
 
 
-@dataclass(frozen=True, slots=True)
-class Statuses:
+class Statuses(msgspec.Struct, frozen=True):
     """The status of the node and its roles; UNKNOWN for a missing role."""
 
     node: NodeStatus
@@ -136,8 +133,7 @@ class Statuses:
     disk_is_full: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Addresses:
+class Addresses(msgspec.Struct, frozen=True):
     """The addresses of the node's servers."""
 
     bound: Sequence[NamedAddress]

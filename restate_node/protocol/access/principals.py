@@ -9,8 +9,9 @@ Driven by `access.gate`.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final, NamedTuple
+
+import msgspec
 
 from restate_node.types.access import AccessRole
 
@@ -32,8 +33,7 @@ class Denial(NamedTuple):
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class Principal:
+class Principal(msgspec.Struct, frozen=True):
     """A known caller."""
 
     name: str
@@ -53,8 +53,7 @@ class Principal:
         return Denial(403, f"this needs the role {wanted}, which {self.name} does not have")
 
 
-@dataclass(frozen=True, slots=True)
-class Stranger:
+class Stranger(msgspec.Struct, frozen=True):
     """A caller without a valid token."""
 
     reason: str

@@ -15,13 +15,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby, pairwise
 
+import msgspec
+
 from restate_node.types.backups import BackupError, Claim, FullBackup, Increment
 from restate_node.types.messages.backups import ListedFull, TimeRange
 from restate_node.types.moments import moment_text
 
 
-@dataclass(frozen=True, slots=True)
-class Base:
+class Base(msgspec.Struct, frozen=True):
     """A full backup, and the last increment of its series."""
 
     full: FullBackup

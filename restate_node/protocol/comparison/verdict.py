@@ -18,6 +18,8 @@ from enum import Enum
 from itertools import islice
 from typing import Final, TypeAlias
 
+import msgspec
+
 from restate_node.protocol.partition.tables import LastComparison
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import Lsn
@@ -37,8 +39,7 @@ class Result(Enum):
     UNKNOWN = "unknown"
 
 
-@dataclass(frozen=True, slots=True)
-class DifferingKey:
+class DifferingKey(msgspec.Struct, frozen=True):
     """A row that differs. The replicas of a group have the same value; `missing` have none."""
 
     key: bytes

@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from types import MappingProxyType
 
+import msgspec
+
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.nodes import Node, NodesConfiguration, Role, WorkerState
@@ -29,8 +31,7 @@ class ProcessorMode(Enum):
     LEADER = "leader"
 
 
-@dataclass(frozen=True, slots=True)
-class ProcessorReport:
+class ProcessorReport(msgspec.Struct, frozen=True):
     """What a worker reports of one processor. `replay_active`: it has caught up with the log;
     `is_wanted`: the controller ordered it to lead.
     """

@@ -25,8 +25,8 @@ further decisions.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
 
+import msgspec
 import xxhash
 
 from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
@@ -40,8 +40,7 @@ from restate_node.types.partitions import (
 _HASH_SEED = 1609587929392839161
 
 
-@dataclass(frozen=True, slots=True)
-class AppointLeader:
+class AppointLeader(msgspec.Struct, frozen=True):
     """Tell this node to lead this partition."""
 
     partition: PartitionId

@@ -25,8 +25,9 @@ tells workers to lead.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.leaders import AppointLeader, appointments
@@ -40,8 +41,7 @@ from restate_node.types.nodes import WorkerState
 from restate_node.types.partitions import EpochMetadata
 
 
-@dataclass(frozen=True, slots=True)
-class SetInitialReplicas:
+class SetInitialReplicas(msgspec.Struct, frozen=True):
     """Write the first current replica set (`EpochMetadata.set_initial_current`)."""
 
     partition: PartitionId
@@ -49,8 +49,7 @@ class SetInitialReplicas:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class ReconfigurePartition:
+class ReconfigurePartition(msgspec.Struct, frozen=True):
     """Write the next replica set (`EpochMetadata.reconfigure`)."""
 
     partition: PartitionId
@@ -58,8 +57,7 @@ class ReconfigurePartition:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class CompleteReconfiguration:
+class CompleteReconfiguration(msgspec.Struct, frozen=True):
     """Make the next replica set the current one (`EpochMetadata.complete`)."""
 
     partition: PartitionId

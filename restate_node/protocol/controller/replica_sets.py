@@ -25,6 +25,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
+import msgspec
 import xxhash
 
 from restate_node.protocol.controller.cluster_view import ClusterView
@@ -38,8 +39,7 @@ ReplicaSet: TypeAlias = tuple[PlainNodeId, ...]
 _HASH_SEED = 7046029254386353131
 
 
-@dataclass(frozen=True, slots=True)
-class WantedReplicas:
+class WantedReplicas(msgspec.Struct, frozen=True):
     """The replica set that a partition should have, and the replication that it satisfies."""
 
     replication: ReplicationProperty

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from restate_node.protocol.diagnosis.words import by_number, counted, listed, nodes_listed, some
 from restate_node.protocol.log.quorum import NodesetChecker
@@ -38,8 +39,7 @@ SYNC_MS_MAX: Final = 3_000
 _NOBODY: Final = frozenset[PlainNodeId]()
 
 
-@dataclass(frozen=True, slots=True)
-class Outage:
+class Outage(msgspec.Struct, frozen=True):
     """What does not work. The number of a log is that of its partition."""
 
     metadata: bool

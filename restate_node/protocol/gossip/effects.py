@@ -3,54 +3,49 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.gossip import BrokenLink, Gossip, Leadership, NodeLiveness
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(msgspec.Struct, frozen=True):
     """Send to these peers, without an answer."""
 
     peers: Sequence[PlainNodeId]
     gossip: Gossip
 
 
-@dataclass(frozen=True, slots=True)
-class Ask:
+class Ask(msgspec.Struct, frozen=True):
     """Send to these peers, and pass their answers to `received`."""
 
     peers: Sequence[PlainNodeId]
     gossip: Gossip
 
 
-@dataclass(frozen=True, slots=True)
-class Probe:
+class Probe(msgspec.Struct, frozen=True):
     """Test the direct links to these peers."""
 
     peers: Sequence[PlainNodeId]
 
 
-@dataclass(frozen=True, slots=True)
-class LinksChanged:
+class LinksChanged(msgspec.Struct, frozen=True):
     """The broken links of all living members, and the peers that this node cannot call at all."""
 
     broken: tuple[BrokenLink, ...] = ()
     out_of_reach: frozenset[PlainNodeId] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
-class StatesChanged:
+class StatesChanged(msgspec.Struct, frozen=True):
     """The state of every member, this node included. `alive` lists the living generations."""
 
     states: Mapping[PlainNodeId, NodeLiveness]
     alive: frozenset[GenerationalNodeId]
 
 
-@dataclass(frozen=True, slots=True)
-class LeadersChanged:
+class LeadersChanged(msgspec.Struct, frozen=True):
     """Every leadership that is known."""
 
     leaders: Mapping[PartitionId, Leadership]

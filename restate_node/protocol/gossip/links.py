@@ -22,6 +22,8 @@ from dataclasses import dataclass
 from math import inf
 from random import Random
 
+import msgspec
+
 from restate_node.protocol.gossip.peer import PeerRecord
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
@@ -29,8 +31,7 @@ from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
 Peers = Mapping[PlainNodeId, PeerRecord]
 
 
-@dataclass(frozen=True, slots=True)
-class LinkRules:
+class LinkRules(msgspec.Struct, frozen=True):
     """The limits for a link without answers."""
 
     probe_after_s: float

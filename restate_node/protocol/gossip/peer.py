@@ -27,8 +27,9 @@ Times here are *patient* seconds (see `gossip.time`). Driven by `gossip.FailureD
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.gossip import Beat, BrokenLink, NodeLiveness, Phase
@@ -37,8 +38,7 @@ BUSY_FACTOR: Final = 3
 """A node whose connection is open may be silent for so many times the usual limit."""
 
 
-@dataclass(frozen=True, slots=True)
-class JudgingRules:
+class JudgingRules(msgspec.Struct, frozen=True):
     """The time limits for changes of state, in seconds."""
 
     dead_after_s: float

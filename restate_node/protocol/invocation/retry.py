@@ -20,6 +20,8 @@ from email.utils import parsedate_to_datetime
 from math import log
 from typing import Final, TypeAlias
 
+import msgspec
+
 from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
 from restate_node.types.options.choices import OnAttemptsExhausted
 
@@ -69,20 +71,17 @@ def _moment_ms(text: str) -> int | None:
         return None
 
 
-@dataclass(frozen=True, slots=True)
-class RetryAfter:
+class RetryAfter(msgspec.Struct, frozen=True):
     """Try again after at least this time."""
 
     delay_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class PauseInvocation:
+class PauseInvocation(msgspec.Struct, frozen=True):
     """Wait for an operator."""
 
 
-@dataclass(frozen=True, slots=True)
-class Kill:
+class Kill(msgspec.Struct, frozen=True):
     """The invocation ends with this failure."""
 
 

@@ -25,6 +25,8 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import TypeAlias, assert_never
 
+import msgspec
+
 from restate_node.types.ids import LogId, SegmentIndex, Version, loglet_id
 from restate_node.types.log.chains import (
     Chain,
@@ -39,8 +41,7 @@ from restate_node.types.log.chains import (
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn
 
 
-@dataclass(frozen=True, slots=True)
-class MemoryParams:
+class MemoryParams(msgspec.Struct, frozen=True):
     """Parameters of a loglet in the memory of one process."""
 
     loglet_id: int
@@ -50,8 +51,7 @@ class MemoryParams:
 SegmentParams: TypeAlias = ReplicatedParams | MemoryParams
 
 
-@dataclass(frozen=True, slots=True)
-class AddLog:
+class AddLog(msgspec.Struct, frozen=True):
     """Create a log with its first segment."""
 
     log: LogId
@@ -60,8 +60,7 @@ class AddLog:
     """A hybrid timestamp, only for operators."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExtendLog:
+class ExtendLog(msgspec.Struct, frozen=True):
     """Begin a new segment at `base_lsn`, which is the tail of the sealed segment before it."""
 
     log: LogId
@@ -83,16 +82,14 @@ class SealLog:
     permanent: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class TrimLog:
+class TrimLog(msgspec.Struct, frozen=True):
     """Remove segments without records above `trim_point`."""
 
     log: LogId
     trim_point: Lsn
 
 
-@dataclass(frozen=True, slots=True)
-class MoveSegment:
+class MoveSegment(msgspec.Struct, frozen=True):
     """Replace the parameters of an ended segment, if it still has the `former` ones."""
 
     log: LogId
@@ -103,41 +100,35 @@ class MoveSegment:
 Edit: TypeAlias = AddLog | ExtendLog | SealLog | TrimLog | MoveSegment
 
 
-@dataclass(frozen=True, slots=True)
-class Edited:
+class Edited(msgspec.Struct, frozen=True):
     """The chain after the edit."""
 
     chain: Chain
 
 
-@dataclass(frozen=True, slots=True)
-class Unchanged:
+class Unchanged(msgspec.Struct, frozen=True):
     """The chain already had the requested state."""
 
     chain: Chain
 
 
-@dataclass(frozen=True, slots=True)
-class LogMissing:
+class LogMissing(msgspec.Struct, frozen=True):
     """The log does not exist. Add it first."""
 
 
-@dataclass(frozen=True, slots=True)
-class SegmentMismatch:
+class SegmentMismatch(msgspec.Struct, frozen=True):
     """Another node has already changed the chain. Use this tail."""
 
     tail: Segment
 
 
-@dataclass(frozen=True, slots=True)
-class BaseMismatch:
+class BaseMismatch(msgspec.Struct, frozen=True):
     """The LSN does not continue the tail. Find the tail again."""
 
     tail: Segment
 
 
-@dataclass(frozen=True, slots=True)
-class PermanentlySealed:
+class PermanentlySealed(msgspec.Struct, frozen=True):
     """The log never accepts records again."""
 
     marker: SealMarker
@@ -148,8 +139,7 @@ EditOutcome: TypeAlias = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class EditedLogs:
+class EditedLogs(msgspec.Struct, frozen=True):
     """The chains after a batch, and the outcome of each edit, in order."""
 
     logs: Logs

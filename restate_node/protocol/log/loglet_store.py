@@ -38,7 +38,6 @@ owner, and events come in the order of the log store's writes.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TypeAlias
 
 import msgspec
@@ -58,8 +57,7 @@ from restate_node.types.messages.log import (
 _NOTHING_TRIMMED = LogletOffset(0)
 
 
-@dataclass(frozen=True, slots=True)
-class PersistedLoglet:
+class PersistedLoglet(msgspec.Struct, frozen=True):
     """The state that must survive a crash, besides the records. The local tail follows from the
     records.
     """
@@ -83,44 +81,37 @@ class Admit(msgspec.Struct, frozen=True):
     """Write this together with the records."""
 
 
-@dataclass(frozen=True, slots=True)
-class AlreadyDurable:
+class AlreadyDurable(msgspec.Struct, frozen=True):
     """Answer OK. There is nothing to write."""
 
 
-@dataclass(frozen=True, slots=True)
-class WaitInFlight:
+class WaitInFlight(msgspec.Struct, frozen=True):
     """The same records are being written. Answer OK when the local tail reaches `tail`."""
 
     tail: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class WaitForSeal:
+class WaitForSeal(msgspec.Struct, frozen=True):
     """A seal is being written. Once it is durable, answer a store with SEALED, a seal with OK."""
 
 
-@dataclass(frozen=True, slots=True)
-class Reject:
+class Reject(msgspec.Struct, frozen=True):
     """Answer with this status."""
 
     status: Status
 
 
-@dataclass(frozen=True, slots=True)
-class PersistSeal:
+class PersistSeal(msgspec.Struct, frozen=True):
     """Write this after everything staged, sync, call `seal_durable()`, then answer OK."""
 
     persist: PersistedLoglet
 
 
-@dataclass(frozen=True, slots=True)
-class AlreadySealed:
+class AlreadySealed(msgspec.Struct, frozen=True):
     """Answer OK. The seal is durable."""
 
 
-@dataclass(frozen=True, slots=True)
-class PersistTrim:
+class PersistTrim(msgspec.Struct, frozen=True):
     """Write this, sync, call `durable(trim_point + 1)`, then answer OK. Records up to the trim
     point can be deleted afterwards.
     """
@@ -128,8 +119,7 @@ class PersistTrim:
     persist: PersistedLoglet
 
 
-@dataclass(frozen=True, slots=True)
-class AlreadyTrimmed:
+class AlreadyTrimmed(msgspec.Struct, frozen=True):
     """Answer OK. There is nothing to write."""
 
 

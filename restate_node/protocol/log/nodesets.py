@@ -22,10 +22,10 @@ Used by all code that extends a chain, and by `protocol.log.placement`.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 from itertools import zip_longest
 from typing import TypeAlias
 
+import msgspec
 import xxhash
 
 from restate_node.protocol.log.quorum import NodesetChecker
@@ -40,15 +40,13 @@ NODESET_SIZE_MAX = 128
 _HASH_SEED = 14712721395741015273
 
 
-@dataclass(frozen=True, slots=True)
-class Nodeset:
+class Nodeset(msgspec.Struct, frozen=True):
     """The chosen members, in order of preference."""
 
     nodes: tuple[PlainNodeId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class CannotPlace:
+class CannotPlace(msgspec.Struct, frozen=True):
     """No set of candidates satisfies the replication property."""
 
     reason: str

@@ -23,8 +23,9 @@ Driven by `restate_node/bifrost/auto_improvement.py` on the leader's node.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.disk_space import disks_blocking_log
 from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, select_nodeset
@@ -42,15 +43,13 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodesConfiguration
 
 
-@dataclass(frozen=True, slots=True)
-class Keep:
+class Keep(msgspec.Struct, frozen=True):
     """Leave the log as it is."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class ReconfigureLog:
+class ReconfigureLog(msgspec.Struct, frozen=True):
     """Seal the tail and extend the chain with this segment."""
 
     replication: ReplicationProperty

@@ -27,8 +27,9 @@ Used by the append wave for each acknowledgement, and by seal, find-tail, repair
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from enum import Enum
+
+import msgspec
 
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
@@ -49,8 +50,7 @@ class FMajority(Enum):
         return self in (FMajority.SUCCESS, FMajority.SUCCESS_WITH_RISK)
 
 
-@dataclass(frozen=True, slots=True)
-class _Scope:
+class _Scope(msgspec.Struct, frozen=True):
     """The failure domains of one scope, separated by the reliability of their members' answers."""
 
     factor: int

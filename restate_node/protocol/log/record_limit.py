@@ -9,7 +9,7 @@ Checked where the ingress accepts requests, and by `roles.worker.leader.term` fo
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import msgspec
 
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
@@ -26,8 +26,7 @@ class RecordTooLarge(Exception):
         self.is_temporary = is_temporary
 
 
-@dataclass(frozen=True, slots=True)
-class RecordLimit:
+class RecordLimit(msgspec.Struct, frozen=True):
     """The limit of one node. Nodes with different configured limits can share a log."""
 
     configured_bytes: int = RECORD_BYTES_MAX_AT_FIRST

@@ -32,9 +32,10 @@ GetRecords (beyond the global tail) and Store (repair).
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
@@ -42,8 +43,7 @@ from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.messages.log import DigestEntry, RecordStatus
 
 
-@dataclass(frozen=True, slots=True)
-class RepairStep:
+class RepairStep(msgspec.Struct, frozen=True):
     """Copy `[first, tail)` from the first source that answers to all targets."""
 
     first: LogletOffset
@@ -52,15 +52,13 @@ class RepairStep:
     targets: tuple[PlainNodeId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class RepairPlan:
+class RepairPlan(msgspec.Struct, frozen=True):
     """The steps, in order. Empty if everything is replicated."""
 
     steps: tuple[RepairStep, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class DataUnavailable:
+class DataUnavailable(msgspec.Struct, frozen=True):
     """No log server that answered has `[first, tail)`. Ask again, especially the `unheard` ones."""
 
     first: LogletOffset
@@ -68,8 +66,7 @@ class DataUnavailable:
     unheard: tuple[PlainNodeId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class TooFewTargets:
+class TooFewTargets(msgspec.Struct, frozen=True):
     """`[first, tail)` has copies, but the writable log servers cannot form a write quorum."""
 
     first: LogletOffset
@@ -80,8 +77,7 @@ RepairDecision: TypeAlias = RepairPlan | DataUnavailable | TooFewTargets
 Digests: TypeAlias = Mapping[PlainNodeId, Sequence[DigestEntry]]
 
 
-@dataclass(frozen=True, slots=True)
-class RepairScope:
+class RepairScope(msgspec.Struct, frozen=True):
     """The log servers that take part."""
 
     quorum: NodesetChecker

@@ -18,8 +18,9 @@ with a few attempts each, and passes the answers to this module.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
@@ -27,21 +28,18 @@ from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
 from restate_node.types.messages.log import LogletHeader
 
 
-@dataclass(frozen=True, slots=True)
-class Sealing:
+class Sealing(msgspec.Struct, frozen=True):
     """More answers are needed."""
 
 
-@dataclass(frozen=True, slots=True)
-class SealDone:
+class SealDone(msgspec.Struct, frozen=True):
     """An f-majority is sealed. Nothing at or above `max_local_tail` was or will be acknowledged."""
 
     max_local_tail: LogletOffset
     known_global_tail: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class SealImpossible:
+class SealImpossible(msgspec.Struct, frozen=True):
     """Too many log servers are unreachable. Retry later."""
 
     reason: str

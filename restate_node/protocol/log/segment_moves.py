@@ -25,8 +25,10 @@ Driven by `bifrost.segment_mover`.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
+
+import msgspec
 
 from restate_node.protocol.cluster_format import cluster_format
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
@@ -43,8 +45,7 @@ LEFT: Final = frozenset((StorageState.GONE, StorageState.DISABLED))
 """The states of log servers that will not serve again. Removed nodes count as disabled."""
 
 
-@dataclass(frozen=True, slots=True)
-class SegmentMove:
+class SegmentMove(msgspec.Struct, frozen=True):
     """Give each target all records of `work`, then write `params` to the chain."""
 
     work: LogletWork

@@ -81,8 +81,7 @@ class Placed(msgspec.Struct, Generic[Token], frozen=True):
     first_offset: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class AppendRefused:
+class AppendRefused(msgspec.Struct, frozen=True):
     """The batch got no offset, so it was certainly not written."""
 
     status: AppendStatus

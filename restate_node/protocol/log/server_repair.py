@@ -33,9 +33,10 @@ Driven by `bifrost.server_repair`: GetChecksums to all, then per step GetRecords
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, TypeAlias
+
+import msgspec
 
 from restate_node.types.ids import LogId, PlainNodeId, SegmentIndex
 from restate_node.types.log.chains import Logs, ReplicatedParams, ReplicatedSegment
@@ -46,8 +47,7 @@ from restate_node.types.nodes import Node, Role, StorageState
 SUM_BYTES: Final = 8
 
 
-@dataclass(frozen=True, slots=True)
-class LogletWork:
+class LogletWork(msgspec.Struct, frozen=True):
     """A loglet that names the server, which should have all of `[1, end)` that is not trimmed."""
 
     log: LogId
@@ -56,8 +56,7 @@ class LogletWork:
     end: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class CopyStep:
+class CopyStep(msgspec.Struct, frozen=True):
     """Copy `[first, tail)` from the first source that answers."""
 
     first: LogletOffset
@@ -65,8 +64,7 @@ class CopyStep:
     sources: tuple[PlainNodeId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class RepairWindow:
+class RepairWindow(msgspec.Struct, frozen=True):
     """After these steps the server has all records below `tail`."""
 
     tail: LogletOffset
@@ -75,16 +73,14 @@ class RepairWindow:
     """The highest trim point in the answers."""
 
 
-@dataclass(frozen=True, slots=True)
-class NoCopy:
+class NoCopy(msgspec.Struct, frozen=True):
     """No node that answered has `[first, tail)`."""
 
     first: LogletOffset
     tail: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class Differing:
+class Differing(msgspec.Struct, frozen=True):
     """These nodes have different records at the same offset."""
 
     offset: LogletOffset

@@ -16,7 +16,6 @@ reproducible.
 from __future__ import annotations
 
 from collections.abc import Set
-from dataclasses import dataclass
 from random import Random
 from typing import TypeAlias
 
@@ -35,8 +34,7 @@ class Spread(msgspec.Struct, frozen=True):
     graylist_dropped: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class NoSpread:
+class NoSpread(msgspec.Struct, frozen=True):
     """No write quorum is possible. Reconfigure the log."""
 
     reason: str

@@ -20,40 +20,36 @@ Operators search for these texts, so they are part of the contract.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.storage_marker import RESTORE_ADVICE, StorageMarker
 from restate_node.types.nodes import StorageState
 
 
-@dataclass(frozen=True, slots=True)
-class Serve:
+class Serve(msgspec.Struct, frozen=True):
     """Start normally."""
 
 
-@dataclass(frozen=True, slots=True)
-class ProvisionStorage:
+class ProvisionStorage(msgspec.Struct, frozen=True):
     """Write the marker if there is none, change the state to read-write, then start normally."""
 
     write_marker: bool
 
 
-@dataclass(frozen=True, slots=True)
-class LostData:
+class LostData(msgspec.Struct, frozen=True):
     """Change the state to data-loss. Then stop with this error; if None, wait for a repair."""
 
     error: str | None
 
 
-@dataclass(frozen=True, slots=True)
-class AwaitRepair:
+class AwaitRepair(msgspec.Struct, frozen=True):
     """Accept only repairs."""
 
 
-@dataclass(frozen=True, slots=True)
-class RefuseStart:
+class RefuseStart(msgspec.Struct, frozen=True):
     """Stop with this error and change nothing."""
 
     error: str

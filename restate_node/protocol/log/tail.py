@@ -88,8 +88,9 @@ gone.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
@@ -97,20 +98,17 @@ from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
 from restate_node.types.messages.log import LogletHeader, LogletInfo
 
 
-@dataclass(frozen=True, slots=True)
-class Undecided:
+class Undecided(msgspec.Struct, frozen=True):
     """More answers are needed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Open:
+class Open(msgspec.Struct, frozen=True):
     """All records below the tail are committed. The loglet is still open."""
 
     tail: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class Sealed:
+class Sealed(msgspec.Struct, frozen=True):
     """All records below the tail are replicated, and none above is acknowledged. Propose the tail
     to the chain.
     """
@@ -118,8 +116,7 @@ class Sealed:
     tail: LogletOffset
 
 
-@dataclass(frozen=True, slots=True)
-class NeedsRepair:
+class NeedsRepair(msgspec.Struct, frozen=True):
     """Replicate `[first, tail)`. Then the loglet is sealed at `tail`."""
 
     first: LogletOffset
@@ -130,13 +127,11 @@ class NeedsRepair:
     """Under a lowered replication: copies on all of these are enough."""
 
 
-@dataclass(frozen=True, slots=True)
-class SealFirst:
+class SealFirst(msgspec.Struct, frozen=True):
     """Complete the unfinished seal, then ask again."""
 
 
-@dataclass(frozen=True, slots=True)
-class WaitFor:
+class WaitFor(msgspec.Struct, frozen=True):
     """Stores up to here are in flight. Wait until a write quorum has reached this tail, then ask
     again.
     """

@@ -19,9 +19,10 @@ first run, and as READY later. Without a scope, it skips READY.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
+
+import msgspec
 
 
 class Stage(IntEnum):
@@ -52,8 +53,7 @@ class Phase(IntEnum):
     FINISHED = 7
 
 
-@dataclass(frozen=True, slots=True)
-class StageFacts:
+class StageFacts(msgspec.Struct, frozen=True):
     """One row of `STAGES`."""
 
     text: str

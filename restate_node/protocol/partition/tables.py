@@ -52,7 +52,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, Protocol
 
@@ -223,8 +222,7 @@ def write_leader(partition: PartitionId, leader: LeaderRecord) -> Mutation:
     return Mutation(_machine_key(partition, _LEADER), _encoder.encode(leader))
 
 
-@dataclass(frozen=True, slots=True)
-class DurablePoint:
+class DurablePoint(msgspec.Struct, frozen=True):
     """Records up to here are safe without the log, since that time."""
 
     lsn: Lsn

@@ -12,14 +12,14 @@ entry of its own term does not know the latest commit index, so its reads wait.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+
+import msgspec
 
 from restate_node.protocol.raft.ready import ReadState
 from restate_node.types.raft import Index
 
 
-@dataclass(frozen=True, slots=True)
-class _Round:
+class _Round(msgspec.Struct, frozen=True):
     number: int
     index: Index
     contexts: list[bytes]

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+import msgspec
+
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.raft import (
     Entry,
@@ -42,8 +44,7 @@ class RestoredState:
     """The last index that the state machine has applied. 0 if it was restored from the snapshot."""
 
 
-@dataclass(frozen=True, slots=True)
-class ProposalId:
+class ProposalId(msgspec.Struct, frozen=True):
     """The proposal's position in the log. It is committed if the entry committed at this index has
     this term.
     """
@@ -52,22 +53,19 @@ class ProposalId:
     term: Term
 
 
-@dataclass(frozen=True, slots=True)
-class NotLeader:
+class NotLeader(msgspec.Struct, frozen=True):
     """This node is not the leader: nothing was written. `leader_hint` is the leader, if known."""
 
     leader_hint: PlainNodeId | None
 
 
-@dataclass(frozen=True, slots=True)
-class Busy:
+class Busy(msgspec.Struct, frozen=True):
     """Nothing was written. Retry later."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class ProposalRefused:
+class ProposalRefused(msgspec.Struct, frozen=True):
     """Nothing was written. A retry will not help."""
 
     reason: str
@@ -76,26 +74,22 @@ class ProposalRefused:
 Proposal = ProposalId | NotLeader | Busy | ProposalRefused
 
 
-@dataclass(frozen=True, slots=True)
-class ReadQueued:
+class ReadQueued(msgspec.Struct, frozen=True):
     """A `ReadState` with the same context follows, unless this node loses leadership before."""
 
 
-@dataclass(frozen=True, slots=True)
-class TransferStarted:
+class TransferStarted(msgspec.Struct, frozen=True):
     """The transfer has started. The leader abandons it after an election timeout."""
 
 
-@dataclass(frozen=True, slots=True)
-class AddMember:
+class AddMember(msgspec.Struct, frozen=True):
     """Make this node a voter, with the storage that was created at this time."""
 
     node: PlainNodeId
     created_at_millis: int
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveMember:
+class RemoveMember(msgspec.Struct, frozen=True):
     """Remove this voter. If a storage id is given, only if the voter still has that storage."""
 
     node: PlainNodeId
@@ -105,16 +99,14 @@ class RemoveMember:
 MembershipChange = AddMember | RemoveMember
 
 
-@dataclass(frozen=True, slots=True)
-class ReadState:
+class ReadState(msgspec.Struct, frozen=True):
     """The state machine can answer this read once it has applied `index`."""
 
     index: Index
     context: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class SoftState:
+class SoftState(msgspec.Struct, frozen=True):
     """The leader as far as this replica knows. Not persisted."""
 
     role: RaftRole

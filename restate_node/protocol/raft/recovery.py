@@ -23,7 +23,8 @@ Driven by `roles.metadata_server.recovery`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.ready import RestoredState
@@ -39,8 +40,7 @@ from restate_node.types.raft import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class GroupRecovery:
+class GroupRecovery(msgspec.Struct, frozen=True):
     """What must become durable in one batch, after the stored entries."""
 
     members: Members

@@ -13,9 +13,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
 from typing import Final
+
+import msgspec
 
 from restate_node.types.execution.schedules import unix_ms_of, utc_of
 
@@ -24,8 +25,7 @@ SKIPPED_MAX: Final = 50
 _SECOND: Final = timedelta(seconds=1)
 
 
-@dataclass(frozen=True, slots=True)
-class WallClock:
+class WallClock(msgspec.Struct, frozen=True):
     """The clock of one zone, and the times on it that match an expression."""
 
     zone: tzinfo

@@ -7,10 +7,11 @@ request that names no schedule, so such a request does not prevent a return to f
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
 from zoneinfo import ZoneInfo
+
+import msgspec
 
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.cluster_format import ClusterFormat
@@ -78,8 +79,7 @@ class ScheduleRefused(Exception):
         self.status = status
 
 
-@dataclass(frozen=True, slots=True)
-class ScheduleControl:
+class ScheduleControl(msgspec.Struct, frozen=True):
     """All methods raise ScheduleRefused, or Unanswered if the result is unknown."""
 
     calls: PartitionCalls

@@ -24,7 +24,6 @@ base URL and a path with one slash too many.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import Enum
 from typing import ClassVar, Final, TypeAlias
 from urllib.parse import unquote_to_bytes
@@ -99,8 +98,7 @@ class RequestedInfo(Enum):
     ID = "lookup"
 
 
-@dataclass(frozen=True, slots=True)
-class IdempotentCall:
+class IdempotentCall(msgspec.Struct, frozen=True):
     """A call with an idempotency key."""
 
     service: str
@@ -110,8 +108,7 @@ class IdempotentCall:
     scope: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowRun:
+class WorkflowRun(msgspec.Struct, frozen=True):
     """The run of a workflow."""
 
     service: str
@@ -122,8 +119,7 @@ class WorkflowRun:
 InvocationName: TypeAlias = RawInvocationId | IdempotentCall | WorkflowRun
 
 
-@dataclass(frozen=True, slots=True)
-class InvocationPath:
+class InvocationPath(msgspec.Struct, frozen=True):
     """A request about an invocation."""
 
     role: ClassVar[AccessRole | None] = AccessRole.INVOKE
@@ -131,16 +127,14 @@ class InvocationPath:
     wanted: RequestedInfo
 
 
-@dataclass(frozen=True, slots=True)
-class NamedInBodyPath:
+class NamedInBodyPath(msgspec.Struct, frozen=True):
     """A request whose body names the invocation."""
 
     role: ClassVar[AccessRole | None] = AccessRole.INVOKE
     wanted: RequestedInfo
 
 
-@dataclass(frozen=True, slots=True)
-class AwakeablePath:
+class AwakeablePath(msgspec.Struct, frozen=True):
     """Complete an awakeable."""
 
     role: ClassVar[AccessRole | None] = AccessRole.INVOKE
@@ -148,8 +142,7 @@ class AwakeablePath:
     resolve: bool
 
 
-@dataclass(frozen=True, slots=True)
-class HealthPath:
+class HealthPath(msgspec.Struct, frozen=True):
     """Asks whether this node is ready, and for its services."""
 
     role: ClassVar[AccessRole | None] = None

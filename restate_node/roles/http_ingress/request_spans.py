@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from random import Random
 
+import msgspec
 from msgspec.structs import replace
 
 from restate_node.protocol.cluster_format import ClusterFormat
@@ -14,8 +14,7 @@ from restate_node.types.execution.invocations import Invocation
 from restate_node.types.execution.trace_context import InvocationTrace, parse_span_context
 
 
-@dataclass(frozen=True, slots=True)
-class RequestSpans:
+class RequestSpans(msgspec.Struct, frozen=True):
     """Only an ingress with a tracer has it."""
 
     tracer: Tracer

@@ -16,9 +16,11 @@ Decisions only; `service` drives them.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from math import inf
 from typing import Final, assert_never
+
+import msgspec
 
 from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache
 from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode_command
@@ -50,8 +52,7 @@ class RecoveryRefused(Exception):
     """The group cannot be continued from this node, even if the operator accepts all losses."""
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveredKey:
+class RecoveredKey(msgspec.Struct, frozen=True):
     """One key before and after. `after` is None if it stays: an operator's own, or unreadable."""
 
     key: str
@@ -60,8 +61,7 @@ class RecoveredKey:
     after: Version | None
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveryPlan:
+class RecoveryPlan(msgspec.Struct, frozen=True):
     """The changes that a recovery would make, or has made."""
 
     me: PlainNodeId

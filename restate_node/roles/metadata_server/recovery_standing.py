@@ -9,8 +9,9 @@ An operator can override both, for example if the others answer but cannot conti
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.raft.ready import RaftStatus
@@ -27,8 +28,7 @@ from restate_node.types.messages.metadata import (
 STATUS_TIMEOUT_S: Final = 2.0
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveryStanding:
+class RecoveryStanding(msgspec.Struct, frozen=True):
     """A member, and the other members that answer."""
 
     me: PlainNodeId

@@ -20,10 +20,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from random import Random
 from typing import Final, NoReturn
 
+import msgspec
 import structlog
 
 from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode_command
@@ -101,8 +101,7 @@ class ChangeRefused(Exception):
     """The change of members is invalid. Repeating it does not help."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiting:
+class _Waiting(msgspec.Struct, frozen=True):
     """A caller that waits for a decision of this leadership."""
 
     term: Term

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
@@ -92,8 +91,7 @@ class StorageMark(msgspec.Struct, frozen=True, array_like=True, tag=_FORMAT):
     """When a recovery continued the group without this storage, which must not serve it now."""
 
 
-@dataclass(frozen=True, slots=True)
-class Stored:
+class Stored(msgspec.Struct, frozen=True):
     """The content of the database; `mark` is None in a new one."""
 
     mark: StorageMark | None

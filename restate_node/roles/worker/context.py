@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
+import msgspec
+
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.fabric.fabric import Fabric
@@ -41,8 +43,7 @@ EXPORTS_MAX: Final = 4
 DOWNLOADS_MAX: Final = 4
 
 
-@dataclass(frozen=True, slots=True)
-class LeadershipListeners:
+class LeadershipListeners(msgspec.Struct, frozen=True):
     """Callbacks for changes of what this node leads. They MUST NOT block or raise."""
 
     announce: Callable[[PartitionId, LeaderEpoch], None]
@@ -53,8 +54,7 @@ class LeadershipListeners:
     """This node is no longer the preferred writer. Called once after each `on_leader`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Neighbours:
+class Neighbours(msgspec.Struct, frozen=True):
     """What a leader asks of other workers."""
 
     ask: Callable[[PlainNodeId], Awaitable[NodeState]]

@@ -22,9 +22,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
+import msgspec
 import structlog
 
 from restate_node.cluster.metadata_errors import MetadataError
@@ -85,16 +86,14 @@ SHORT_LIST_ROWS_MAX: Final = 64
 ACTIVATION_PAUSE_S: Final = 0.5
 
 
-@dataclass(frozen=True, slots=True)
-class ProcessorOrder:
+class ProcessorOrder(msgspec.Struct, frozen=True):
     """The newest order of a controller for one partition."""
 
     metadata: EpochMetadata
     target_leader: GenerationalNodeId | None
 
 
-@dataclass(frozen=True, slots=True)
-class Running:
+class Running(msgspec.Struct, frozen=True):
     """A processor and its task; while stopping it still holds the store."""
 
     processor: PartitionProcessor

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import Match, find_rule
 from restate_node.protocol.partition.flow.tree import TICKET, Counter, Queue, Ticket, Tree
@@ -15,8 +15,7 @@ from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import queue_id_text
 
 
-@dataclass(frozen=True, slots=True)
-class Bottleneck:
+class Bottleneck(msgspec.Struct, frozen=True):
     """A counter without a free slot or without a token, and its rule."""
 
     counter: Counter

@@ -25,6 +25,8 @@ from math import inf
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
+import msgspec
+
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.controller.liveness import Liveness
@@ -64,8 +66,7 @@ class AliveNode:
     log_damage: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class DeadNode:
+class DeadNode(msgspec.Struct, frozen=True):
     """A node that did not answer. None: it has never answered or gossiped."""
 
     last_seen_ms: int | None

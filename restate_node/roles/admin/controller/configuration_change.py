@@ -14,9 +14,11 @@ effect; the same request again completes it.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeAlias
+
+import msgspec
 
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
@@ -46,8 +48,7 @@ RETURN_WAIT_S: Final = 2.0
 NodeStates: TypeAlias = Watch[Mapping[PlainNodeId, NodeLiveness]]
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeRefusal:
+class ChangeRefusal(msgspec.Struct, frozen=True):
     """Why a change is refused. It can be forced only if the nodes cannot satisfy it yet."""
 
     reason: str

@@ -28,10 +28,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
 from math import inf
 from typing import Final, assert_never
 
+import msgspec
 import structlog
 
 from restate_node.cluster.metadata_cache import MetadataCache
@@ -114,24 +114,21 @@ class NotController(Exception):
     """Another admin node is the controller."""
 
 
-@dataclass(frozen=True, slots=True)
-class ControllerEvent:
+class ControllerEvent(msgspec.Struct, frozen=True):
     """One decision about a partition that took effect."""
 
     partition: PartitionId
     event: DecisionEvent
 
 
-@dataclass(frozen=True, slots=True)
-class _Target:
+class _Target(msgspec.Struct, frozen=True):
     """The node that should lead a partition, and when it was appointed unless it led already."""
 
     node: GenerationalNodeId
     since: float = -inf
 
 
-@dataclass(frozen=True, slots=True)
-class _Report:
+class _Report(msgspec.Struct, frozen=True):
     """The last report of a node, and when it came (monotonic)."""
 
     entry: AliveNode

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass
 from typing import Final, TypeVar, assert_never
 
+import msgspec
 import structlog
 
 from restate_node.cluster.metadata_client import MetadataClient
@@ -48,8 +48,7 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
-@dataclass(frozen=True, slots=True)
-class KnownEpoch:
+class KnownEpoch(msgspec.Struct, frozen=True):
     """The last known epoch metadata of a partition. Empty if the store has none."""
 
     metadata: EpochMetadata | None

@@ -10,7 +10,8 @@ between. A plan changes nothing.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+
+import msgspec
 
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.replica_sets import WantedReplicas, wanted_replica_sets
@@ -25,8 +26,7 @@ _NOBODY = GenerationalNodeId(PlainNodeId(0), 0)
 """The writer of a log that has none yet."""
 
 
-@dataclass(frozen=True, slots=True)
-class Planned:
+class Planned(msgspec.Struct, frozen=True):
     """Where a log or partition is, where it would go (None: it stays), and why."""
 
     present: str

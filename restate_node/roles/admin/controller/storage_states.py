@@ -11,7 +11,9 @@ problem already may still be changed.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+import msgspec
 
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
@@ -26,8 +28,7 @@ ABSENT_STATES = frozenset({StorageState.DISABLED, StorageState.GONE, StorageStat
 """States in which a log server may lack records that were stored there."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoragePlan:
+class StoragePlan(msgspec.Struct, frozen=True):
     """The effects of a change of storage states."""
 
     refusal: str | None

@@ -8,7 +8,9 @@ change is refused only if it causes the problem.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+import msgspec
 
 from restate_node.roles.admin.controller.plans import Planned, plan_partitions
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
@@ -20,8 +22,7 @@ from restate_node.types.partitions import EpochMetadata, PartitionTable
 REFUSED = "Safety-check failed: lost the ability to place partitions: "
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerPlan:
+class WorkerPlan(msgspec.Struct, frozen=True):
     """What a change of worker states would mean."""
 
     refusal: str | None

@@ -19,10 +19,11 @@ import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import lru_cache, partial
 from queue import SimpleQueue
 from typing import Any, BinaryIO, Final, TypeAlias
+
+import msgspec
 
 from restate_node.roles.admin.sql.errors import QueryError, QueryFailed
 from restate_node.roles.admin.sql.forms import ResultFormat
@@ -35,8 +36,7 @@ LENGTH_BYTES: Final = 4
 _OVER: Final = "the query is over"
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(msgspec.Struct, frozen=True):
     """Sent to the child: run this query."""
 
     sql: str
@@ -47,8 +47,7 @@ class Query:
     """The memory limit of the process. If the query exceeds it, only this process ends."""
 
 
-@dataclass(frozen=True, slots=True)
-class RowsWanted:
+class RowsWanted(msgspec.Struct, frozen=True):
     """Sent to the node: send the next rows of a scan. The first message begins the scan."""
 
     scan: int
@@ -56,16 +55,14 @@ class RowsWanted:
     restriction: Restriction
 
 
-@dataclass(frozen=True, slots=True)
-class Portion:
+class Portion(msgspec.Struct, frozen=True):
     """Sent to the child: the rows, None at the end, or the exception of the scan."""
 
     scan: int
     rows: list[list[Any]] | Exception | None
 
 
-@dataclass(frozen=True, slots=True)
-class QueryDone:
+class QueryDone(msgspec.Struct, frozen=True):
     """Sent to the node after the last chunk of the answer."""
 
     error: QueryError | None = None

@@ -16,8 +16,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, Final
+
+import msgspec
 
 from restate_node.roles.admin.sql.errors import QueryError, QueryFailed
 from restate_node.roles.admin.sql.query_child import Portion, Query, QueryDone, RowsWanted
@@ -31,8 +32,7 @@ CHUNKS_MAX: Final = 4
 """The chunks that wait for the client. If it is slow, the process waits."""
 
 
-@dataclass(frozen=True, slots=True)
-class QueryLimits:
+class QueryLimits(msgspec.Struct, frozen=True):
     """The limits for the queries of one catalog."""
 
     queries_max: int = 4

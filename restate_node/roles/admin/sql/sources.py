@@ -14,6 +14,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+import msgspec
+
 from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.invocations import Reading
 
@@ -81,8 +83,7 @@ def unless_it_fails() -> Generator[None]:
         return
 
 
-@dataclass(frozen=True, slots=True)
-class Missing:
+class Missing(msgspec.Struct, frozen=True):
     """A node whose rows are not in the answer, and why."""
 
     node: str

@@ -14,8 +14,9 @@ Drives `protocol.backup.cut`.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from restate_node.protocol.backup.cut import Traffic, consistent_cut
 from restate_node.protocol.backup.ranges import Base
@@ -41,8 +42,7 @@ FAILURES: Final = (*ARCHIVE_FAILURES, StoreError, CorruptTable, NewerFormat)
 """All that an operation on a backup may raise. Each has a message for operators."""
 
 
-@dataclass(frozen=True, slots=True)
-class Workshop:
+class Workshop(msgspec.Struct, frozen=True):
     """A directory for one operation, which removes it."""
 
     disk: Disk

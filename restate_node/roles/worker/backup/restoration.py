@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 
+import msgspec
+
 from restate_node.protocol.backup.outlook import add_outlook
 from restate_node.protocol.backup.ranges import Base, Catalog, advice_to_stop_at
 from restate_node.protocol.backup.split import children_of
@@ -33,8 +35,7 @@ from restate_node.wire.schema import KnownServices, decode_schema_in_steps
 from restate_node.wire.storage_codec import CodecError
 
 
-@dataclass(frozen=True, slots=True)
-class RestoredStore:
+class RestoredStore(msgspec.Struct, frozen=True):
     """A closed store. The log of its partition begins after `applied`."""
 
     partition: Partition

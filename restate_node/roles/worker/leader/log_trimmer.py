@@ -21,9 +21,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
 
+import msgspec
 import structlog
 
 from restate_node.bifrost.errors import LogError
@@ -56,8 +56,7 @@ NEEDS_ARCHIVE: Final = frozenset((
 ))  # fmt: skip
 
 
-@dataclass(frozen=True, slots=True)
-class LedPartition:
+class LedPartition(msgspec.Struct, frozen=True):
     """A partition that this node leads, as it is now."""
 
     partition: Partition

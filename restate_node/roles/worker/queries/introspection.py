@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.flow.tree import COUNTER, QUEUE
@@ -87,8 +87,7 @@ _SIZED: Final = (str, bytes, LargeText, LargeCell)
 SCAN_BYTES_MAX: Final = 256 * 1024
 
 
-@dataclass(frozen=True, slots=True)
-class _Kind:
+class _Kind(msgspec.Struct, frozen=True):
     """How the rows of one SQL table are stored: under an invocation id or under an owner."""
 
     table: SqlTable

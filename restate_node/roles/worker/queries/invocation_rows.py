@@ -11,7 +11,6 @@ be cheaper than a list of all columns.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
@@ -62,8 +61,7 @@ class Tables(IndexReader, Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class View:
+class View(msgspec.Struct, frozen=True):
     """Where rows come from: the tables, and what the leader's invoker is doing."""
 
     store: Tables

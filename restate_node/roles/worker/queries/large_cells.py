@@ -5,8 +5,9 @@ these cells are filled afterwards, one piece in each turn.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from io import BytesIO
+
+import msgspec
 
 from restate_node.protocol.partition.tables import TableReader
 from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, pieces_of
@@ -16,8 +17,7 @@ from restate_node.types.steps import Steps
 from restate_node.wire.service_pieces import Part, size_of_parts
 
 
-@dataclass(frozen=True, slots=True)
-class LargeCell:
+class LargeCell(msgspec.Struct, frozen=True):
     """Bytes or a text that are not read yet."""
 
     store: TableReader

@@ -34,6 +34,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
+import msgspec
 import structlog
 
 from restate_node.roles.worker.snapshots.errors import (
@@ -97,8 +98,7 @@ ORPHANS_MAX: Final = 1_000
 _RANDOM_BITS = 80
 
 
-@dataclass(frozen=True, slots=True)
-class RepositoryIdentity:
+class RepositoryIdentity(msgspec.Struct, frozen=True):
     """The cluster that owns the snapshots, and the node that publishes them."""
 
     cluster_name: str
@@ -106,16 +106,14 @@ class RepositoryIdentity:
     node_name: str
 
 
-@dataclass(frozen=True, slots=True)
-class RepositoryLayout:
+class RepositoryLayout(msgspec.Struct, frozen=True):
     """The prefix of all keys, and how many snapshots of a partition are kept."""
 
     prefix: str = ""
     num_retained: int = 1
 
 
-@dataclass(frozen=True, slots=True)
-class PublishedSnapshot:
+class PublishedSnapshot(msgspec.Struct, frozen=True):
     """The result of publishing."""
 
     snapshot: RetainedSnapshot
@@ -125,16 +123,14 @@ class PublishedSnapshot:
     uploaded_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class BadSnapshot:
+class BadSnapshot(msgspec.Struct, frozen=True):
     """A snapshot that was passed over."""
 
     snapshot: RetainedSnapshot
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class DownloadedSnapshot:
+class DownloadedSnapshot(msgspec.Struct, frozen=True):
     """A complete, verified snapshot in the target; `passed_over` are newer ones with damage."""
 
     metadata: SnapshotMetadata
@@ -145,8 +141,7 @@ class DownloadedSnapshot:
         return self.metadata.snapshot.min_applied_lsn
 
 
-@dataclass(frozen=True, slots=True)
-class ListedSnapshot:
+class ListedSnapshot(msgspec.Struct, frozen=True):
     """One retained snapshot; without its manifest, `problem` says why."""
 
     snapshot: RetainedSnapshot

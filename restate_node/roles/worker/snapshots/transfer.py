@@ -18,8 +18,9 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias, TypeVar
+
+import msgspec
 
 from restate_node.roles.worker.snapshots.errors import SnapshotSourceChanged
 from restate_node.runtime.ports import (
@@ -41,8 +42,7 @@ Fill: TypeAlias = Callable[[Write], Awaitable[None]]
 """Writes the content of one file, in order."""
 
 
-@dataclass(frozen=True, slots=True)
-class SourceFile:
+class SourceFile(msgspec.Struct, frozen=True):
     """A local file that belongs to a snapshot."""
 
     name: str
