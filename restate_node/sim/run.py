@@ -34,7 +34,13 @@ from restate_node.sim.faults.strain import CLOCKS_APART_SECONDS, WrongClock, pla
 from restate_node.sim.formation import choose as choose_formation
 from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.growth import grow
-from restate_node.sim.history.cluster import QuietBegan, QuietEnded, StrainBegan, StrainEnded
+from restate_node.sim.history.cluster import (
+    ClusterSeen,
+    QuietBegan,
+    QuietEnded,
+    StrainBegan,
+    StrainEnded,
+)
 from restate_node.sim.history.events import (
     Acknowledged,
     CommandApplied,
@@ -47,6 +53,7 @@ from restate_node.sim.history.invocations import InvocationAnswered
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.load import choose_load, with_few_slots, with_limits
+from restate_node.sim.members import with_members
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.operating.console import Console
 from restate_node.sim.operating.operator import Operator
@@ -163,7 +170,9 @@ class SimulatedRun:
             self.found(f"{who} logged an ERROR at {self.recorder.now():.3f}s: {text}")
 
     def _serve(self, life: NodeLife) -> None:
-        """Start the clients of a node that became ready. They die with it."""
+        """Start the further members of a node that became ready, and its clients."""
+        for member in self.world.options.further_members(life.host):
+            self.world.start(member)
         if self.stage.writing:
             for client in (*CLIENTS, *(INVOKING if self.stage.load is not None else ())):
                 self._spawn(life, client(life, self.stage), client.__module__)
@@ -328,7 +337,9 @@ class SimulatedRun:
     async def _is_in_order(self) -> bool:
         """Whether the control plane has nothing left to do."""
         await survey(self.eyes)
-        return not violations(CONTROL_CHECKERS, self.recorder.history)
+        seen = self.recorder.history.last(ClusterSeen)
+        is_moving = seen is not None and any(one.is_moving for one in seen.partitions)
+        return not is_moving and not violations(CONTROL_CHECKERS, self.recorder.history)
 
     async def _look_at_disks(self) -> None:
         """Wait until the nodes have deleted what they do not need, or the deadline of D1 passes."""
@@ -441,9 +452,10 @@ def _setting(streams: Streams) -> WorldOptions:
     scenario = _scenario(streams)
     hosts = tuple(f"n{number}" for number in range(1, scenario.hosts + 1))
     formation = None if scenario.grows else choose_formation(hosts, streams.stream("formation"))
-    return WorldOptions(
+    options = WorldOptions(
         hosts, partitions=scenario.partitions, scenario=scenario, formation=formation
     )
+    return with_members(options, streams.stream("members"))
 
 
 def known_mutants() -> Mapping[str, Mutant]:

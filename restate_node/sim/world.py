@@ -83,6 +83,9 @@ class WorldOptions:
         """How the cluster forms. The default is the procedure of the manual."""
         return self.formation or plain([host for host in self.hosts if host not in self.members])
 
+    def further_members(self, first: str) -> list[str]:
+        return [machine for machine, (host, _) in self.members.items() if host == first]
+
     @property
     def first_replication(self) -> int:
         """The replication with which the cluster is provisioned."""
@@ -397,6 +400,8 @@ class World:
             return
         self.loop.kill(machine.incarnation, death)
         self.recorder.add(NodeEnded(self.recorder.now(), repr(machine.incarnation), reason))
+        for member in self.options.further_members(machine.name):
+            self.crash(member, death)
 
 
 def _address(host: str) -> str:

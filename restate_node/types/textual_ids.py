@@ -134,8 +134,8 @@ def _key_text(partition_key: bytes) -> str:
 def _encode(number: bytes, width_characters: int) -> str:
     """Each call needs this. A table with pairs of digits is too large to be faster."""
     remaining, digits = int.from_bytes(number, "little"), bytearray(width_characters)
-    for place in range(width_characters - 1, -1, -1):
-        remaining, digits[place] = divmod(remaining, 62)
+    for position in range(width_characters - 1, -1, -1):
+        remaining, digits[position] = divmod(remaining, 62)
     return digits.translate(_CHARACTERS).decode()
 
 

@@ -247,6 +247,7 @@ TELLING = {
     "leaders-swing": ("C2", 10),
     "leaders-uncounted": ("C4", 174),
     "damaged-store-stays": ("C7", 11),
+    "members-count-as-copies": ("C8", 3),
     "missed-trim-is-kept": ("D1", 68),
     "late-report-counts": ("P11", 9),
     "attach-loses-outcome": ("P12", 4),

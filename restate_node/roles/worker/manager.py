@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import msgspec
@@ -93,7 +93,8 @@ class ProcessorOrder(msgspec.Struct, frozen=True):
     target_leader: GenerationalNodeId | None
 
 
-class Running(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Running:
     """A processor and its task; while stopping it still holds the store."""
 
     processor: PartitionProcessor

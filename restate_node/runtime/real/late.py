@@ -6,17 +6,17 @@ else when the node serves. A thread imports them, and the loop keeps running.
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 
 from restate_node.runtime.asgi import AsgiApplication, Receive, Scope, Send
+from restate_node.runtime.real.threads import finish_in_thread
 
 
 async def import_in_thread(module: str) -> None:
-    """Cancellation leaves it running."""
-    await asyncio.to_thread(import_module, module)
+    await finish_in_thread(partial(import_module, module))
 
 
 class LateApplication:

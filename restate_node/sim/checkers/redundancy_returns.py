@@ -1,7 +1,7 @@
 """C7: when the faults have ended, the cluster gets its full redundancy back without an operator.
 
 Each partition has as many working replicas as the configuration demands and the living workers
-allow, and each living node votes in the metadata store. C1 demands the same of logs.
+allow, and each living host votes in the metadata store. C1 demands the same of logs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def find(history: History) -> Iterator[str]:
                 f"{list(partition.replicas)}, only {working} work at {seen.at:.3f}s"
             )
     for node in living:
-        if node.id not in seen.voters:
+        if node.name == node.host and node.id not in seen.voters:
             yield f"{node.name} does not vote at {seen.at:.3f}s; voters are {list(seen.voters)}"
 
 

@@ -60,6 +60,11 @@ class NodeSeen:
     worker: str
     is_there: bool = True
 
+    @property
+    def host(self) -> str:
+        """A further member has the name of the first, and more."""
+        return self.name.partition("/")[0]
+
 
 @dataclass(frozen=True, slots=True)
 class LogSeen:
@@ -84,6 +89,7 @@ class PartitionSeen:
     wanted: tuple[int, ...] = ()
     working: tuple[int, ...] = ()
     """The nodes on which it has caught up, in a sound store."""
+    is_moving: bool = False
 
 
 class ClusterSeen(Event, frozen=True):

@@ -14,6 +14,7 @@ from restate_node.sim.mutant import Mutant
 from restate_node.sim.mutants import (
     control,
     forming,
+    hosts,
     ingestion,
     invocations,
     limits,
@@ -29,6 +30,7 @@ from restate_node.sim.mutants import (
 _MODULES: Final = (
     control,
     forming,
+    hosts,
     ingestion,
     invocations,
     limits,

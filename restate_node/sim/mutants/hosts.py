@@ -1,4 +1,4 @@
-"""Deliberate bugs in the counting of hosts. Only `restate_node.sim.hosts` can find them."""
+"""Deliberate bugs in the counting of hosts. Only runs with members can find them."""
 
 from __future__ import annotations
 

@@ -121,7 +121,8 @@ class Console:
     ) -> NodeAnswer:
         if not life.incarnation.alive:
             return NodeAnswer()
-        handler = self._table(life)[method.path]
+        if (handler := self._table(life).get(method.path)) is None:
+            return NodeAnswer(error=GrpcError(StatusCode.UNIMPLEMENTED, method.path))
         decoded = method.request.FromString(request.SerializeToString())
         work = self._handle(handler, decoded)
         task = self.world.loop.spawn(life.incarnation, work, f"operator's {method.path}")

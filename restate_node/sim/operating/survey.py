@@ -150,7 +150,7 @@ def _looks_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) 
 
 
 def _nodes(world: World, nodes: NodesConfiguration) -> Iterator[NodeSeen]:
-    living = {life.host for life in world.lives}
+    living = {life.node.options.node_name for life in world.lives}
     for node in nodes.members():
         states = (node.storage_state.value, node.worker_state.value)
         yield NodeSeen(node.id, node.name, *states, node.name in living)
@@ -172,7 +172,8 @@ def _partition(world: World, number: int, epoch: EpochMetadata) -> PartitionSeen
     )
     replicas = tuple(sorted(epoch.replicas))
     working = tuple(sorted(working_replicas(world, number)))
-    return PartitionSeen(number, replicas, leader, epoch.epoch, bound, wanted, working)
+    is_moving = epoch.next is not None
+    return PartitionSeen(number, replicas, leader, epoch.epoch, bound, wanted, working, is_moving)
 
 
 def _voters(world: World) -> tuple[int, ...]:

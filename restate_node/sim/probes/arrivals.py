@@ -5,24 +5,20 @@ from __future__ import annotations
 from datetime import datetime
 
 from restate_node.protocol.partition import apply, tables
+from restate_node.protocol.partition.commands.invoke import invoke
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.schedules.runs import MOMENT_HEADER, NAME_HEADER
-from restate_node.runtime.simulated.substitution import Original, Substitution, around
+from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.history.ingestion import OffsetInvoked
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import MomentInvoked
 from restate_node.sim.workloads.ingestion import PRODUCER_HEADER
 from restate_node.types.execution.invocations import id_text
-from restate_node.types.wal import Command, Invoke
+from restate_node.types.wal import Invoke
 
 
 def arrival_probe(recorder: Recorder) -> Substitution:
     """Records `MomentInvoked` and `OffsetInvoked`."""
-
-    def perform(inner: Original, machine: Machine, key: int, command: Command) -> None:
-        if isinstance(command, Invoke):
-            note(machine, command)
-        inner(machine, key, command)
 
     def note(machine: Machine, command: Invoke) -> None:
         call, partition = command.invocation, machine.partition.id
@@ -33,5 +29,6 @@ def arrival_probe(recorder: Recorder) -> Substitution:
             recorder.add(MomentInvoked(*where, name, moment))
         if producer := headers.get(PRODUCER_HEADER):
             recorder.add(OffsetInvoked(*where, producer, int(call.argument), id_text(call.id)))
+        invoke(machine, command)
 
-    return around(apply, "_perform", perform)
+    return Substitution(apply, "_COMMANDS", lambda commands: {**commands, Invoke: note})

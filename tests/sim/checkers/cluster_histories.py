@@ -72,6 +72,7 @@ def read(payload: bytes, at: float = 5.0) -> Event:
 
 
 NODES = tuple(NodeSeen(i, f"n{i}", "read-write", "active") for i in (1, 2, 3))
+ONE_HOST = NODES[0], replace(NODES[1], name="n1/member-2")
 LOG = LogSeen(0, 4, 2, (1, 2))
 PLACED = PartitionSeen(0, (1, 2), 1, 3, wanted=(1,))
 
@@ -223,7 +224,9 @@ GOOD: dict[str, list[list[Event]]] = {
         redundant(1, 2),
         redundant(1, 2, nodes=with_node_3(is_there=False), voters=(1, 2), replicas=3),
         redundant(1, 2, nodes=with_node_3(worker="draining"), replicas=3),
+        redundant(1, 2, nodes=with_node_3(name="n1/member-2"), voters=(1, 2)),
     ],
+    "C8": [redundant(1, 2), redundant(1, 2, nodes=with_node_3(name="n1/member-2"), voters=(1, 2))],
     "D1": [
         disk("replica-set-only", 0, 2, "db"),
         disk("replica-set-only", 900, 50),
@@ -295,6 +298,11 @@ BAD: dict[str, list[list[Event]]] = {
         redundant(1, 3),
         redundant(1, 2, replicas=3),
         redundant(1, 2, voters=(1, 2)),
+    ],
+    "C8": [
+        redundant(1, 2, nodes=with_node_3(name="n1/member-2")),
+        [ClusterSeen(20.0, ONE_HOST, (LOG,), (), 2)],
+        [ClusterSeen(20.0, ONE_HOST, (), (PLACED,), 2)],
     ],
     "D1": [disk("replica-set-only", 0, 50), disk("none", 0, 1, "db-damaged")],
     "V4": [written(3.0, 8.0)],

@@ -141,7 +141,8 @@ class DownloadedSnapshot(msgspec.Struct, frozen=True):
         return self.metadata.snapshot.min_applied_lsn
 
 
-class ListedSnapshot(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class ListedSnapshot:
     """One retained snapshot; without its manifest, `problem` says why."""
 
     snapshot: RetainedSnapshot

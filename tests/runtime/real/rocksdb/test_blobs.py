@@ -136,6 +136,7 @@ async def test_a_store_closes_during_a_collection(tmp_path: Path, monkeypatch) -
     ],
 )
 def test_a_collection_writes_less_than_it_frees(use: BlobUse, pays: bool, step_files: int) -> None:
+    """Goal: it begins at as much waste as data, in bounded steps. Method: a table."""
     assert (use.waste_share > 1, use.step_files) == (pays, step_files)
 
 
