@@ -41,7 +41,7 @@ class RecordLimit(msgspec.Struct, frozen=True):
 
     def check(self, size_bytes: int) -> None:
         """Check the size of a record. Raises RecordTooLarge."""
-        if size_bytes <= min(self.configured_bytes, RECORD_BYTES_MAX_AT_FIRST):
+        if size_bytes <= self.configured_bytes and size_bytes <= RECORD_BYTES_MAX_AT_FIRST:
             return  # small enough for every version, so the members need not be checked
         allowed = self.bytes_max
         if size_bytes <= allowed:
