@@ -105,12 +105,14 @@ async def measure(arguments: argparse.Namespace) -> list[Case]:
     for number in range(1, arguments.rounds + 1):
         async with AsyncExitStack() as stack:
             running: list[tuple[str, str, Sequence[int]]] = []
-            for side, command in servers.items():
+            # The server that starts first also flushes its stores first. So the order changes.
+            for side, command in list(servers.items())[:: 1 if number % 4 < 2 else -1]:
                 ingress, process_ids = await stack.enter_async_context(
                     _server(arguments, side, command)
                 )
                 await call_for(WARM_UP_S, workload, ingress, max(arguments.in_flight))
                 running.append((side, ingress, process_ids))
+            running.sort()
             for case in cases:
                 # The speed of a machine changes within seconds, so no start lies between a pair.
                 for side, ingress, process_ids in running[:: 1 if number % 2 else -1]:

@@ -27,6 +27,8 @@ from restate_node.types.log.records import RecordBatch
 from restate_node.types.messages.log import AppendStatus, Release
 
 RELEASE_AFTER_S: Final = 0.005
+RELEASE_ALONE_AFTER_S: Final = 0.05
+"""For a nodeset of one. Its only reader is usually on this node, and needs no message."""
 
 
 class LocalSequencer:
@@ -37,6 +39,10 @@ class LocalSequencer:
         self._context = context
         self._sequencer: Sequencer[OnAppended] = Sequencer(options)
         self._release: asyncio.TimerHandle | None = None
+        is_alone = len(self.params.nodeset) == 1
+        self._release_after_s = RELEASE_ALONE_AFTER_S if is_alone else RELEASE_AFTER_S
+        self._carried_tail = 0
+        """The global tail in the last store."""
         self._end = AppendStatus.SEALED
 
     @property
@@ -82,6 +88,7 @@ class LocalSequencer:
 
     def _pump(self) -> None:
         while (group := self._sequencer.next_group()) is not None:
+            self._carried_tail = self.known_tail.value.offset
             GroupStore(self._context, group, self._ended).start()
 
     def _ended(self, group: StoreGroup[OnAppended], status: AppendStatus) -> None:
@@ -95,13 +102,18 @@ class LocalSequencer:
             for placed in released.appends:
                 placed.token(AppendResult(status, placed.first_offset))
             if self._release is None:
-                self._release = self._context.loop.call_later(RELEASE_AFTER_S, self._announce_tail)
+                self._release = self._context.loop.call_later(
+                    self._release_after_s, self._announce_tail
+                )
         self._pump()
 
     # ------------------------------------------------------------ announcing the global tail
 
     def _announce_tail(self) -> None:
-        self._release = None
-        message = Release(self.params.loglet_id, self.known_tail.value.offset)
+        """Send it, unless a store has carried it. The commit of that store sets the timer again."""
+        self._release, tail = None, self.known_tail.value
+        if tail.offset == self._carried_tail and not tail.is_sealed:
+            return
+        message = Release(self.params.loglet_id, tail.offset)
         for node in self.params.nodeset:
             self._context.fabric.notify(node, message)

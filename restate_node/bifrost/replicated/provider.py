@@ -99,6 +99,7 @@ class ReplicatedProvider:
             self._loglets[params.loglet_id] = loglet
             self._forget_oldest()
         else:
+            loglet.params = params  # An equal object, which spares the next comparison.
             self._loglets.move_to_end(params.loglet_id)
         return loglet
 

@@ -53,6 +53,8 @@ def choose_spread(
     """Choose the members to store to. Nodes that already have the records count towards the quorum,
     but are not targets.
     """
+    if not (graylist or sealed or committed) and checker.write_quorum(checker.writable):
+        return Spread(_shuffled(checker.writable, random))
     usable = checker.writable - sealed
     trusted = usable - graylist
     if checker.write_quorum(trusted | committed):
