@@ -21,6 +21,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.overlay import Overlay
 from restate_node.protocol.partition.tables import KIND_BYTES, MACHINE, rows_of
 from restate_node.runtime.ports import KeyValueStore, StoreDamaged
@@ -117,11 +118,17 @@ class BufferedRows:
         for key in sorted(changes):  # RocksDB inserts neighbours faster
             if (row := changes[key]) is not None:
                 batch.put(FAMILY, key, row)
-            elif self._recent.get(key, b"") is not None:  # Most locks come and go unwritten.
+            elif self._may_be_stored(key):
                 batch.delete(FAMILY, key)
         self._store.write(batch)
         self._unwritten = Overlay()
         self._remember(changes)
+
+    def _may_be_stored(self, key: bytes) -> bool:
+        """Most locks, and most marks of running invocations, come and go between two writes."""
+        if key.startswith(RUNNING):  # The mark exists only beside its invocation.
+            key = INVOCATION + key[KIND_BYTES:]
+        return self._recent.get(key, b"") is not None
 
     def _remember(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Empty rows, such as timers and the index, are left out: scans read them."""

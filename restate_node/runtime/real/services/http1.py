@@ -101,7 +101,7 @@ class Http1Connection(asyncio.Protocol):
         self.room = 0
         """1 while the connection is open and idle. A pool reads it from hundreds for one call."""
         self._parser = HttpResponseParser(self)
-        self._used = self._was_idle = False
+        self._used = self._was_idle = self._is_within_message = False
         self._opened_at = 0.0
         # Sending.
         self._head_sent = self._request_sent = self._chunked = False
@@ -135,8 +135,8 @@ class Http1Connection(asyncio.Protocol):
             raise self.peer.unreachable(FailureCause.PROTOCOL, detail)
         self.room = 0
         self.timeouts.cancel(self._close_idle)
-        if self._used:
-            self._parser = HttpResponseParser(self)
+        if self._is_within_message:  # The service has sent more than its response.
+            self._parser, self._is_within_message = HttpResponseParser(self), False
         self._was_idle, self._used = self._used, True
         self._opened_at = self.loop.time()
         self._head_sent = self._request_sent = self._chunked = False
@@ -278,6 +278,9 @@ class Http1Connection(asyncio.Protocol):
 
     # ------------------------------------------------------------ callbacks of the parser
 
+    def on_message_begin(self) -> None:
+        self._is_within_message = True
+
     def on_header(self, name: bytes, value: bytes) -> None:
         self._fields.append((name, value))
 
@@ -304,6 +307,7 @@ class Http1Connection(asyncio.Protocol):
             self._stream.bytes_received(body, len(body))
 
     def on_message_complete(self) -> None:
+        self._is_within_message = False
         if self._interim or self._stream is None:
             return
         self._stream.end_received()

@@ -222,3 +222,24 @@ async def test_connections_are_closed_before_the_service_does() -> None:
         await fetch(client, at(uri), POST, b"x", body_bytes_max=9)
         await until(lambda: client.connection_count == 0)
     await client.close()
+
+
+@pytest.mark.parametrize("rest", [b"", b"\r\n", b"HTTP/1.1 50"])
+@limited
+async def test_the_rest_of_a_response_is_no_part_of_the_next(rest: bytes) -> None:
+    """Goal: each exchange gets its own response. Method: the service sends too much each time."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        for number in range(3):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n%d%s" % (number, rest))
+        writer.close()
+
+    client = RealServiceTransport()
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    uri = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    for number in range(3):
+        found = await fetch(client, at(uri), POST, body_bytes_max=9)
+        assert (found.head.status, found.body) == (200, b"%d" % number)
+    await client.close()
+    server.close()
