@@ -16,7 +16,7 @@ from enum import Enum
 from functools import lru_cache
 
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
-_CHARACTERS = _ALPHABET.encode().ljust(256)
+_PAIRS = tuple(high + low for high in _ALPHABET for low in _ALPHABET)
 _DIGIT = {character: value for value, character in enumerate(_ALPHABET)}
 _U64_BYTES, _U64_CHARACTERS = 8, 11
 _U128_BYTES, _U128_CHARACTERS = 16, 22
@@ -132,11 +132,12 @@ def _key_text(partition_key: bytes) -> str:
 
 
 def _encode(number: bytes, width_characters: int) -> str:
-    """Each call needs this. A table with pairs of digits is too large to be faster."""
-    remaining, digits = int.from_bytes(number, "little"), bytearray(width_characters)
-    for position in range(width_characters - 1, -1, -1):
-        remaining, digits[position] = divmod(remaining, 62)
-    return digits.translate(_CHARACTERS).decode()
+    """Four digits at a time, because each call needs its id as text."""
+    remaining, text = int.from_bytes(number, "little"), ""
+    while remaining:
+        remaining, four = divmod(remaining, 62**4)
+        text = f"{_PAIRS[four // 62**2]}{_PAIRS[four % 62**2]}{text}"
+    return text.lstrip("0").zfill(width_characters)
 
 
 def _decode(text: str, width_bytes: int) -> int:

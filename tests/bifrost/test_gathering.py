@@ -53,7 +53,7 @@ async def test_a_single_caller_does_not_wait() -> None:
 
 
 async def test_concurrent_callers_share_an_append() -> None:
-    """Goal: few appends under load, in order. Method: two callers at once, then one in each turn."""
+    """Goal: few appends under load, in order. Method: two callers at once, then one per turn."""
     async with streaming() as (appender, sizes):
         await asyncio.gather(appender.append(RECORD), appender.append(RECORD))
         committed = asyncio.Queue()

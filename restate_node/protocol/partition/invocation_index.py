@@ -191,7 +191,8 @@ class InvocationIndex:
         if is_in_memory and was_in_memory:
             return
         row = None if was_in_memory else before(key)
-        old = _entry_of(key, row) if self._unread is None or self._has_rows(key, row) else None
+        has_rows = row is not None and (self._unread is None or self._has_rows(key, row))
+        old = _entry_of(key, row) if has_rows else None
         new = None if is_in_memory else _entry_of(key, after)
         if old == new:
             return

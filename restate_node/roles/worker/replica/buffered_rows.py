@@ -8,8 +8,8 @@ invocation at each of its steps. So changes are collected, and the database gets
 of each row. This risks nothing: the database, too, keeps its writes only in memory until a flush.
 
 A read of RocksDB costs as much as the rest of a step, and much more if a large row lies in the same
-block. So small rows stay in memory for a while, and those of the state machine always stay.
-Absence is cached, too, because a new invocation is looked up several times.
+block. So small rows that were read stay in memory for a while, and those of the state machine
+always stay. Absence is cached, too, because a new invocation is looked up several times.
 
 Driven by the partition's store.
 """
@@ -71,7 +71,7 @@ class BufferedRows:
         except StoreDamaged as error:
             self.damage.set(error)
             raise
-        self._remember({key: row})
+        self._remember(key, row)
         return row
 
     def scan(
@@ -122,7 +122,11 @@ class BufferedRows:
                 batch.delete(FAMILY, key)
         self._store.write(batch)
         self._unwritten = Overlay()
-        self._remember(changes)
+        known = list(filter(self._recent.__contains__, changes))
+        for key in known:
+            del self._recent[key]
+        for key in known:
+            self._remember(key, changes[key])
 
     def _may_be_stored(self, key: bytes) -> bool:
         """Most locks, and most marks of running invocations, come and go between two writes."""
@@ -130,14 +134,11 @@ class BufferedRows:
             key = INVOCATION + key[KIND_BYTES:]
         return self._recent.get(key, b"") is not None
 
-    def _remember(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Empty rows, such as timers and the index, are left out: scans read them."""
+    def _remember(self, key: bytes, row: bytes | None) -> None:
         recent = self._recent
-        for key, row in rows.items():
-            recent.pop(key, None)
-            if row is None or 0 < len(row) <= RECENT_ROW_BYTES_MAX:
-                recent[key] = row
+        if row is None or len(row) <= RECENT_ROW_BYTES_MAX:
+            recent[key] = row
         if len(recent) > RECENT_ROWS_MAX:
-            for key in list(islice(recent, len(recent) - RECENT_ROWS_MAX * 7 // 8)):
-                if key[:KIND_BYTES] != MACHINE:
-                    del recent[key]
+            for old in list(islice(recent, len(recent) - RECENT_ROWS_MAX * 7 // 8)):
+                if old[:KIND_BYTES] != MACHINE:
+                    del recent[old]
