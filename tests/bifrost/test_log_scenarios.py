@@ -267,6 +267,8 @@ def test_readers_close_a_log_without_a_writer() -> None:
         writer = Writer(first, "a")
         first.spawn(writer.stream(200, 0.002))
         await asyncio.sleep(world.rng.uniform(0.02, 0.15))
+        world.network.cut("node-1", "node-3")  # So the last records have one copy that survives.
+        await asyncio.sleep(0.02)
         world.kill(1, Death.POWER_LOST)
         async with asyncio.timeout(10):  # the tail is open until the last store is on a disk
             while (await reader.run(reader.bifrost.find_tail(LOG))).tail.state is TailState.OPEN:
