@@ -12,9 +12,10 @@ from restate_node.sim.history.events import History
 def find(history: History) -> Iterator[str]:
     for seen in history.of(ClusterSeen):
         host_of = {node.id: node.host for node in seen.nodes}
+        settled = [one for one in seen.partitions if not one.is_moving]  # The others have two sets.
         groups = [
             *((f"log {log.log}", log.nodeset) for log in seen.logs),
-            *((f"partition {one.partition}", one.replicas) for one in seen.partitions),
+            *((f"partition {one.partition}", one.replicas) for one in settled),
             ("the metadata store", seen.voters),
         ]
         for what, nodes in groups:

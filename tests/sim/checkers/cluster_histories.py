@@ -226,7 +226,11 @@ GOOD: dict[str, list[list[Event]]] = {
         redundant(1, 2, nodes=with_node_3(worker="draining"), replicas=3),
         redundant(1, 2, nodes=with_node_3(name="n1/member-2"), voters=(1, 2)),
     ],
-    "C8": [redundant(1, 2), redundant(1, 2, nodes=with_node_3(name="n1/member-2"), voters=(1, 2))],
+    "C8": [
+        redundant(1, 2),
+        [ClusterSeen(20.0, ONE_HOST, (), (replace(PLACED, is_moving=True),), 2)],
+        redundant(1, 2, nodes=with_node_3(name="n1/member-2"), voters=(1, 2)),
+    ],
     "D1": [
         disk("replica-set-only", 0, 2, "db"),
         disk("replica-set-only", 900, 50),
