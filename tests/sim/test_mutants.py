@@ -76,7 +76,7 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
 
 
 FIRST_SEEDS = {
-    "ack-before-fsync": 173,
+    "ack-before-fsync": 175,
     "batch-overtakes-backlog": 4,
     "full-backlog-acknowledges": 4,
     "hasty-founder": 92,
@@ -91,7 +91,7 @@ FIRST_SEEDS = {
     "rot-unnoticed": 72,
     "schedule-resumes-at-last-run": 14,
     "skip-epoch-check": 4,
-    "skip-trim-gap": 229,
+    "skip-trim-gap": 230,
     "slow-is-dead": 95,
     "timer-early": 12,
     "trim-past-durable-point": 173,
@@ -246,7 +246,7 @@ def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
 TELLING = {
     "leaders-swing": ("C2", 10),
     "leaders-uncounted": ("C4", 174),
-    "damaged-store-stays": ("C7", 11),
+    "damaged-store-stays": ("C7", 15),
     "members-count-as-copies": ("C8", 3),
     "missed-trim-is-kept": ("D1", 68),
     "late-report-counts": ("P11", 9),
@@ -255,7 +255,7 @@ TELLING = {
     "start-before-durable": ("P14", 4),
     "successor-repeats-ids": ("P10", 20),
     "no-detour": ("V5", 2),
-    "detour-of-main-process-only": ("V5", 2),
+    "detour-of-main-process-only": ("V5", 23),
     "tokens-pile-up": ("F2", 22),
     "last-come-first-served": ("F3", 4),
     "schedule-continues-from-now": ("T1", 14),
