@@ -34,6 +34,7 @@ from restate_node.node.ports import Ports
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
+from restate_node.runtime.real.host.huge_pages import keep_in_huge_pages
 from restate_node.runtime.real.services.transport import open_services
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.front import Front
@@ -136,6 +137,7 @@ class ClusterWorld:
         node = Node(loaded.options, ports, str(home))
         front = Front(ListenAddress(HOST, place.fabric_port), data_plane.accept_connection, refuse)
         node.tasks.spawn(TaskKind.CONTROL_PLANE, "fabric port", front.run())
+        node.tasks.spawn(TaskKind.BACKGROUND, "huge pages", keep_in_huge_pages(front.started))
         await front.started.wait()
         self._running = asyncio.create_task(node.run())
         return node

@@ -14,6 +14,7 @@ from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.protocol.memory_shares import MemoryShares
 from restate_node.runtime.meters import Meters, Readings
+from restate_node.runtime.real.host.huge_pages import keep_in_huge_pages
 from restate_node.runtime.real.host.memory import return_unused, reuse_large_blocks, share_heaps
 from restate_node.runtime.real.host.memory_limit import resident_bytes
 from restate_node.runtime.real.host.open_files import raise_open_files
@@ -79,6 +80,7 @@ def watch_process(
     watchdog.start()
     meters.readers.append(partial(_read_process, watchdog))
     tasks.spawn(TaskKind.BACKGROUND, "unused memory", return_unused(memory_bytes // 2))
+    tasks.spawn(TaskKind.BACKGROUND, "huge pages", keep_in_huge_pages(serving))
     live.follow(change_log_filter)
     if (certificates := security.certificates) is not None:
         tasks.spawn(TaskKind.BACKGROUND, "certificates", certificates.refresh())
