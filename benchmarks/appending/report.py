@@ -29,6 +29,7 @@ class Row:
     ratio: str = ""
     processor: str = ""
     values: dict[str, object] = field(default_factory=dict[str, object])
+    written: str = ""
 
 
 @dataclass(slots=True)
@@ -55,6 +56,7 @@ def append_row(figures: Figures) -> Row:
         f"{ratio:.1f} × latency" if single else f"{ratio:.1f} × rate",
         f"{figures.of('cpu_cores'):.2f}",
         figures.as_json(),
+        f"{written:.1f} ×" if (written := figures.of("write_amplification")) else "",
     )
 
 
@@ -100,12 +102,12 @@ def as_table(report: Report) -> Table:
     """One line per case."""
     table = Table(title=report.description, caption=" · ".join(host_facts().values()))
     table.add_column("case", no_wrap=True)
-    for name in ("records/s", "MB/s", "p50 ms", "p99 ms", "raw fdatasync", "cores"):
+    for name in ("records/s", "MB/s", "p50 ms", "p99 ms", "raw fdatasync", "cores", "written"):
         table.add_column(name, justify="right")
     table.add_column("floor")
     table.add_column("aim")
     for case, row in report.rows:
-        cells = (row.rate, row.megabytes, row.p50, row.p99, row.ratio, row.processor)
+        cells = (row.rate, row.megabytes, row.p50, row.p99, row.ratio, row.processor, row.written)
         table.add_row(case.title, *cells, case.floor, case.aim)
     return table
 

@@ -11,7 +11,7 @@ from benchmarks.appending.load import ClosedLoop, make_batches
 from benchmarks.appending.raw_sync import measure_raw_sync
 from benchmarks.appending.world import World
 from benchmarks.common.measurement import Figures, Round, percentile
-from benchmarks.common.processes import processor_seconds
+from benchmarks.common.processes import processor_seconds, written_bytes
 
 WARM_UP_S = 0.5
 
@@ -36,9 +36,10 @@ async def run_append_case(
         raw = await asyncio.to_thread(
             measure_raw_sync, world.directory, case.record_bytes, effort.raw_seconds
         )
-        used = processor_seconds(world.process_ids)
+        used, written = processor_seconds(world.process_ids), written_bytes(world.process_ids)
         load = await ClosedLoop(world.submit, case.in_flight, batches).run(effort.seconds)
         used = processor_seconds(world.process_ids) - used
+        written = written_bytes(world.process_ids) - written
         ordered = sorted(load.latencies)
         rounds.append(
             Round(
@@ -51,6 +52,7 @@ async def run_append_case(
                 raw.per_s,
                 raw.p50_ms,
                 used / load.seconds,
+                written,
             )
         )
         on_round()

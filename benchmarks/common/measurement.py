@@ -38,6 +38,13 @@ class Round:
     raw_p50_ms: float
     cpu_cores: float = 0.0
     """Processor time of all nodes of the cluster per second of the round; 0 when unknown."""
+    written_bytes: float = 0.0
+    """What all nodes wrote to their disks; 0 when unknown."""
+
+    @property
+    def write_amplification(self) -> float:
+        """Bytes written for each byte of the records."""
+        return self.written_bytes / max(1, self.records * self.record_bytes)
 
     @property
     def records_per_s(self) -> float:
@@ -100,4 +107,5 @@ _JSON_DIGITS = {
     "records_per_raw_sync": 2,
     "latency_per_raw_sync": 2,
     "cpu_cores": 2,
+    "write_amplification": 1,
 }

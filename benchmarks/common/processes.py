@@ -61,6 +61,15 @@ def processor_seconds(process_ids: Sequence[int]) -> float:
     return sum(_total(one, lambda process: sum(process.cpu_times()[:2])) for one in process_ids)
 
 
+def written_bytes(process_ids: Sequence[int]) -> float:
+    """What the processes have written to disks so far; 0 where the system does not count it."""
+    if sys.platform != "linux":
+        return 0.0
+    return sum(
+        _total(one, lambda process: process.io_counters().write_bytes) for one in process_ids
+    )
+
+
 def resident_bytes(process_id: int) -> int:
     """Memory that the process and its children use now."""
     return int(_total(process_id, lambda process: process.memory_info().rss))

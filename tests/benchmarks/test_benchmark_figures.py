@@ -99,3 +99,9 @@ def test_batches_have_the_size_asked_for() -> None:
     """Goal: batches have the requested size. Method: count records and bytes."""
     for batch in make_batches(3, 100):
         assert [len(record) for record in batch.records()] == [100, 100, 100]
+
+
+def test_written_bytes_count_for_each_byte_of_the_records() -> None:
+    """Goal: the column `written`. Method: three log stores write ten records twice."""
+    one = Round(10, 100, 1.0, 0, 0, 0, 0, 0, written_bytes=6000)
+    assert Figures("large", 64, 1, 100, (one,)).as_json()["write_amplification"] == 6.0
