@@ -35,7 +35,7 @@ from restate_node.protocol.log.read_cursor import (
     ReadFrom,
     RecordRun,
 )
-from restate_node.runtime.watch import Watch, first_change
+from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.backoff import jittered
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.chains import Chain, InMemorySegment, ReplicatedSegment, Segment
@@ -175,7 +175,8 @@ class LogReader:
             # Every batch of the log wakes this, so it creates no task.
             await first_change((loglet.known_tail, tail_revision), (logs, logs.revision))
         else:
-            await _unless_changed(logs, loglet.wait_for_tail(step.offset))
+            # The answer to an append of this node has the tail before any log server knows it.
+            await _unless_changed(loglet.wait_for_tail(step.offset), logs, loglet.known_tail)
         cursor.tail_moved(step.segment, loglet.known_tail.value.offset)
 
     async def _await_end(self, segment: Segment) -> None:
@@ -199,13 +200,13 @@ class LogReader:
         await asyncio.sleep(jittered(RETRY_PAUSE_S, self._rng))
 
 
-async def _unless_changed(watch: Watch[Any], waiting: Coroutine[Any, Any, None]) -> None:
-    """Run the coroutine, and raise its exception. A change of the watch cancels it."""
+async def _unless_changed(waiting: Coroutine[Any, Any, None], *watches: Watch[Any]) -> None:
+    """Run the coroutine, and raise its exception. A change of a watch cancels it."""
     ended = Watch(None)
     task = asyncio.ensure_future(waiting)
     task.add_done_callback(partial(_heard, ended))
     try:
-        await first_change((watch, watch.revision), (ended, ended.revision))
+        await first_change(*revisions(*watches, ended))
     finally:
         task.cancel()
     if task.done():
