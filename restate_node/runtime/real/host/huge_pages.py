@@ -40,14 +40,15 @@ async def keep_in_huge_pages(serving: asyncio.Event) -> None:
     await serving.wait()
     pause_s = PAUSE_S_MIN
     with suppress(OSError):  # A sandbox hides the files of the process.
-        while are_allowed():
+        while True:
             await asyncio.sleep(pause_s)
-            await finish_in_thread(collapse)
+            if are_allowed():
+                await finish_in_thread(collapse)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
 def are_allowed(settings: Path = SETTINGS) -> bool:
-    """The kernel ignores `never` for an explicit request, but the operator means it."""
+    """Whether huge pages of 2 MiB are switched on. `MADV_COLLAPSE` would ignore `never`."""
     try:
         size_bytes = int((settings / "hpage_pmd_size").read_text())
         return size_bytes == BLOCK_BYTES and "[never]" not in (settings / "enabled").read_text()
