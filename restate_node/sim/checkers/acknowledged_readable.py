@@ -52,9 +52,10 @@ def _lost(history: History) -> Iterator[str]:
 
 
 def _is_owed(ack: Acknowledged, start: ReadStarted, end: ReadEnded) -> bool:
+    """A reader looks for the tail at its start, so later appends may lie above that tail."""
     if ack.lsn < start.lsn:
         return False
-    return ack.lsn < end.lsn or (end.complete and ack.at <= end.at)
+    return ack.lsn < end.lsn or (end.complete and ack.at <= start.at)
 
 
 def _holes(history: History) -> Iterator[str]:

@@ -100,6 +100,7 @@ GOOD: dict[str, list[list[Event]]] = {
     "L1": [
         [acked(1), acked(2), *reading(1, 2, end=3)],
         [acked(1), acked(2), *reading(1, end=2, complete=False)],
+        [acked(1), *reading(1, end=2), Acknowledged(5.5, "n1#1", 0, 2, b"during the read")],
         [
             acked(1),
             Trimming(3.0, "n1#1", 0, 3),
@@ -174,6 +175,7 @@ BAD: dict[str, list[list[Event]]] = {
         ],
         [acked(1), acked(2), *reading(1, end=3)],
         [acked(1), acked(2), *reading(1, end=2)],
+        [acked(1), *reading(1, end=3), Acknowledged(5.5, "n1#1", 0, 2, b"during the read")],
         [acked(1, b"other"), *reading(1, end=2)],
     ],
     "L2": [
