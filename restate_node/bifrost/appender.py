@@ -138,18 +138,25 @@ class Appender:
         """Append a batch. `on_committed` is called exactly once, after this method has returned,
         with the LSN of the first record or the failure.
         """
-        refusal = self._refusal(batch)
-        if refusal is not None:
-            failure = AppendFailed(f"log {self._log}: {refusal}", maybe_written=False)
-            self._loop.call_soon(on_committed, failure)
-            return
-        self._unsent.append(_Pending(batch, on_committed))
-        self._bytes += len(batch.body) + BATCH_OVERHEAD_BYTES
-        if self._segment is None:
-            self._wake.set()
-        elif not self._turns_left:
-            self._turns_left = GATHERED_TURNS if self._outstanding or self._was_joined else 1
-            self._loop.call_soon(self._end_turn)
+        size = len(batch.body)
+        if self._segment is None and self._state is _State.CLOSED:
+            self._refuse(on_committed, "the appender is closed")
+        elif batch.count < 1:
+            self._refuse(on_committed, "the batch is empty")
+        elif size > BATCH_BYTES_MAX:
+            self._refuse(
+                on_committed, f"a batch of {size} bytes exceeds {BATCH_BYTES_MAX}: split it"
+            )
+        elif self._bytes > PENDING_BYTES_MAX:
+            self._refuse(on_committed, "too many appends are pending; retry later")
+        else:
+            self._unsent.append(_Pending(batch, on_committed))
+            self._bytes += size + BATCH_OVERHEAD_BYTES
+            if self._segment is None:
+                self._wake.set()
+            elif not self._turns_left:
+                self._turns_left = GATHERED_TURNS if self._outstanding or self._was_joined else 1
+                self._loop.call_soon(self._end_turn)
 
     async def append(self, batch: RecordBatch) -> Lsn:
         """Append and wait for the commit. Raises AppendFailed if the appender rejects the batch or
@@ -181,16 +188,9 @@ class Appender:
         finally:
             self._close()
 
-    def _refusal(self, batch: RecordBatch) -> str | None:
-        if self._segment is None and self._state is _State.CLOSED:
-            return "the appender is closed"
-        if batch.count < 1:
-            return "the batch is empty"
-        if len(batch.body) > BATCH_BYTES_MAX:
-            return f"a batch of {len(batch.body)} bytes exceeds {BATCH_BYTES_MAX}: split it"
-        if self._bytes > PENDING_BYTES_MAX:
-            return "too many appends are pending; retry later"
-        return None
+    def _refuse(self, on_committed: OnCommitted, reason: str) -> None:
+        failure = AppendFailed(f"log {self._log}: {reason}", maybe_written=False)
+        self._loop.call_soon(on_committed, failure)
 
     # ------------------------------------------------------------ streaming
 

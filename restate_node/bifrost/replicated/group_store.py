@@ -147,6 +147,8 @@ class GroupStore:
         now_s = context.clock.monotonic()
         if isinstance(reply, LogletHeader):
             context.meters.summaries[metrics.STORE_DURATION, f"N{node}"].observe(now_s - sent_s)
-            self._run(self._wave.replied(node, reply.status, int(now_s * 1000)), now_s)
+            effects = self._wave.replied(node, reply.status, int(now_s * 1000))
         else:
-            self._run(self._wave.failed(node, int(now_s * 1000)), now_s)
+            effects = self._wave.failed(node, int(now_s * 1000))
+        if effects:
+            self._run(effects, now_s)

@@ -102,7 +102,10 @@ class Writer:
         if self._failed:
             self._loop.call_soon(on_durable, False)
             return
-        size_bytes = sum([row.size_bytes for row in rows if isinstance(row, Put)])
+        size_bytes = 0
+        for row in rows:
+            if isinstance(row, Put):
+                size_bytes += row.size_bytes
         self._staged.append(Staged(rows, size_bytes, on_durable))
         self._bytes += size_bytes
         self._gathered_bytes += size_bytes
@@ -150,7 +153,8 @@ class Writer:
         neither acknowledged nor rejected.
         """
         while True:
-            self.settle()
+            if self._staged:
+                self.settle()
             if self.is_paused:
                 await self._resume()
             elif self._written:

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import lru_cache
 from random import Random
 from typing import Final
 
@@ -138,6 +139,7 @@ class Member:
         self.options = options
         self.clock = clock
         self.rng = rng
+        self._decode_nodes = lru_cache(maxsize=1)(decode_nodes_configuration)
         self.replica: Replica | None = None
         self._disk = disk
         self._tasks = tasks
@@ -516,7 +518,7 @@ class Member:
         value = None if self.replica is None else self.replica.kv.get(NODES_CONFIGURATION_KEY)
         if value is None:
             return NodesConfiguration(Version(0), self.cache.cluster_name)
-        return decode_nodes_configuration(value.data)
+        return self._decode_nodes(value.data)
 
 
 def _undecided_generations(restored: RestoredState) -> dict[PlainNodeId, int]:
