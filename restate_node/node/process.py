@@ -192,7 +192,11 @@ def build_node(
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
     shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
-    disk = RealDisk(directory, StoreMemory(shares.block_cache, shares.write_buffers))
+    disk = RealDisk(
+        directory,
+        StoreMemory(shares.block_cache, shares.write_buffers),
+        direct_io=not options.log_server.rocksdb_disable_direct_io_for_flush_and_compactions,
+    )
     seed = int.from_bytes(os.urandom(16), "big")
     rng = random.Random(seed)
     objects = _objects(options, random.Random(rng.getrandbits(64)))

@@ -154,6 +154,8 @@ class StoreOptions:
     write_buffer_bytes: int = 16 * 1024 * 1024
     blob_files: bool = False
     """Keep long rows in files of their own, which compactions do not write again."""
+    direct_io: bool = False
+    """Flush and compact past the page cache, if the disk can. For rows that are seldom read."""
 
 
 class WriteBatch(Protocol):

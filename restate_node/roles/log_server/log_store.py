@@ -56,7 +56,7 @@ COMPLETE_COPY: Final = f"{DIRECTORY}-complete"
 """It is about to replace the store (`rewrite`)."""
 WRITE_BUFFER_BYTES: Final = 32 * 1024 * 1024
 STORE_OPTIONS: Final = StoreOptions(
-    (DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES, blob_files=True
+    (DATA, METADATA), write_buffer_bytes=WRITE_BUFFER_BYTES, blob_files=True, direct_io=True
 )
 SCAN_ROWS_MAX: Final = 512
 ENDED_LOGS_MAX: Final = 1_000_000

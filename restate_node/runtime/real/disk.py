@@ -19,6 +19,7 @@ import fcntl
 import os
 import shutil
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from io import FileIO
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, BinaryIO
@@ -37,6 +38,7 @@ from restate_node.runtime.ports import (
     Write,
 )
 from restate_node.runtime.real.courtesy import Courtesy
+from restate_node.runtime.real.direct_io import supports_direct_io
 from restate_node.runtime.real.file_pieces import make_directory, sync_directory, write_piece
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore, store_error
@@ -53,12 +55,18 @@ class RealDisk:
     """The data directory of a node. It is created if it is missing."""
 
     def __init__(
-        self, base: Path, memory: StoreMemory | None = None, courtesy: Courtesy | None = None
+        self,
+        base: Path,
+        memory: StoreMemory | None = None,
+        courtesy: Courtesy | None = None,
+        *,
+        direct_io: bool = True,
     ) -> None:
         """`memory` is shared by the stores opened here, `courtesy` by the transfers; give one of
-        each to several disks of a process.
+        each to several disks of a process. Without `direct_io`, all stores use the page cache.
         """
         self._base = base.absolute()
+        self._direct_io = direct_io
         self.memory = memory or StoreMemory()
         self.courtesy = courtesy or Courtesy()
         self._lock_descriptor: int | None = None
@@ -111,6 +119,8 @@ class RealDisk:
         local = self._local_path(path)
         with _mapped_errors(f"open store {path}"):
             make_directory(local)
+        if options.direct_io:
+            options = replace(options, direct_io=self._direct_io and supports_direct_io(local))
         store = self._stores[path] = RocksStore(
             local, options, self.memory, self._local_path, self.courtesy.synced
         )

@@ -27,3 +27,6 @@ class LogServerOptions:
             minimum=0,
         ),
     ] = HOUR_MS
+    rocksdb_disable_direct_io_for_flush_and_compactions: Annotated[
+        bool, flag("Write all files through the page cache, even if the disk supports direct I/O.")
+    ] = False

@@ -45,6 +45,8 @@ MANIFEST_PREALLOCATION_BYTES = 64 * 1024
 INFO_LOG_FILES_MAX = 2
 INFO_LOG_BYTES_MAX = 1024 * 1024
 BLOB_BYTES_MIN = 16 * 1024
+DIRECT_WRITE_BYTES = 4 * 1024 * 1024
+"""Smaller writes lower the rate of appends, and larger ones delay their fsyncs."""
 BLOOM_BITS_PER_KEY = 10
 MEMTABLE_FILTER_SHARE = 1 / 512
 
@@ -101,7 +103,12 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: LogReplay) -> O
     tuned.enable_statistics()
     tuned.set_enable_blob_files(options.blob_files)
     tuned.set_min_blob_size(BLOB_BYTES_MIN)
+    if options.direct_io:
+        tuned.set_use_direct_io_for_flush_and_compaction(True)
+        tuned.set_writable_file_max_buffer_size(DIRECT_WRITE_BYTES)
     if options.write_ahead_log:
+        # Logs are read in order. Unless the kernel reads ahead, each blob waits for the disk.
+        tuned.set_advise_random_on_open(False)
         tuned.set_compression_type(DBCompressionType.none())
         _compact_seldom(tuned)
         tuned.set_wal_recovery_mode(
