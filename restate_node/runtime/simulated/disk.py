@@ -118,7 +118,12 @@ class SimDisk:
         self._medium.trace(f"rename {source} to {target}")
 
     async def discard(self, path: str) -> None:
-        await asyncio.sleep(self._medium.sync_seconds())
+        try:
+            await asyncio.sleep(self._medium.sync_seconds())
+        except asyncio.CancelledError:
+            if self._incarnation.alive:
+                self.remove_tree(path)
+            raise
         self.remove_tree(path)
 
     def read_pieces(self, path: str) -> Pieces:

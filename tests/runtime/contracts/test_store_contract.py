@@ -238,3 +238,13 @@ async def test_a_checkpoint_is_a_store_of_that_moment(
     assert store.get("data", b"c") is None
     await copy.close()
     await store.close()
+
+
+async def test_a_cancelled_discard_removes_the_files(machine: Machine) -> None:
+    """Goal: a replica that stops while it removes a checkpoint leaves nothing behind."""
+    machine.disk.write_file("copy/file", b"rows")
+    discarding = asyncio.ensure_future(machine.disk.discard("copy"))
+    await asyncio.sleep(0)
+    discarding.cancel()
+    await asyncio.wait([discarding])
+    assert not machine.disk.exists("copy")

@@ -370,14 +370,20 @@ class RocksStore:
             self._blobs.look(home.rows for home in self._columns())
 
     async def checkpoint(self, path: str) -> None:
-        """Copy the store, by links, into a directory that does not exist. Cancellation leaves it
-        running.
+        """Copy the store, by links, into a directory that does not exist. If cancelled, it first
+        completes a copy that has begun, so that the caller can remove it.
 
         The memory is flushed first: making the checkpoint holds the interpreter, flushing does not.
         """
         directory = self._local_path(path)
         await self._in_thread(self._flush_families)
-        await self._in_thread(lambda: self._make_checkpoint(directory))
+        copying = asyncio.ensure_future(self._in_thread(lambda: self._make_checkpoint(directory)))
+        copying.add_done_callback(_forget)
+        try:
+            await asyncio.shield(copying)
+        except asyncio.CancelledError:
+            await asyncio.wait([copying])
+            raise
 
     async def close(self) -> None:
         """Sync the log, if any; release files and lock. Idempotent; continues if cancelled."""

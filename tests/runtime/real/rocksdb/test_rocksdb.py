@@ -9,6 +9,7 @@ import resource
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -449,4 +450,23 @@ async def test_sweeps_hide_no_row(tmp_path, monkeypatch) -> None:
         live = [(key, value) for key, value in model.items() if value and start <= key < end]
         found = store.scan("data", start, end, rows_max=2, reverse=reverse)
         assert found == sorted(live, reverse=reverse)[:2]
+    await store.close()
+
+
+async def test_a_cancelled_checkpoint_writes_nothing_later(tmp_path: Path, monkeypatch) -> None:
+    """Goal: the caller can remove the copy. Method: cancel while the thread is about to make it."""
+    store = RocksStore(tmp_path / "store", StoreOptions(("data",)), StoreMemory())
+    make, began, may_end = store._make_checkpoint, threading.Event(), threading.Event()
+    monkeypatch.setattr(
+        store, "_make_checkpoint", lambda path: (began.set(), may_end.wait(), make(path))
+    )
+    copying = asyncio.ensure_future(store.checkpoint(str(tmp_path / "copy")))
+    await asyncio.to_thread(began.wait)
+    copying.cancel()
+    for _ in range(5):
+        await asyncio.sleep(0)
+    has_returned = copying.done()
+    may_end.set()
+    await asyncio.wait([copying])
+    assert not has_returned and copying.cancelled() and (tmp_path / "copy").exists()
     await store.close()
