@@ -164,6 +164,7 @@ async def test_options_that_a_node_applies(tmp_path: Path) -> None:
             kept = f"SELECT journal_retention AS kept FROM sys_invocation WHERE id = '{called}'"
             assert await client.rows(node, kept) == [{"kept": "PT259200S"}]
             eventually(lambda: list(tmp_path.glob("snapshots/0/latest.json")), 60, "one", [node])
+            reloads = len(logged(node, "configuration reloaded"))
             for broken in (
                 (*base(second), "no toml"),
                 (*base(second), 'default-journal-retention = "soon"'),
@@ -172,6 +173,7 @@ async def test_options_that_a_node_applies(tmp_path: Path) -> None:
             ):
                 await change(node, *broken, event="configuration not reloaded")
                 assert await retention() == "3d"
+            assert len(logged(node, "configuration reloaded")) == reloads
             await change(node, *base(second))
             assert await retention() == "1d"
             assert node.terminate().code == 0

@@ -110,12 +110,12 @@ class Reloader:
     async def reload(self, *, is_asked: bool = False) -> None:
         """Read all files, and apply what has changed."""
         before = self._live.settings.value
-        after = await finish_in_thread(lambda: self._read(before, is_asked))
+        after, is_accepted = await finish_in_thread(lambda: self._read(before, is_asked))
         if _provider(after.options) == _provider(before.options) is not None:
             after = replace(after, key_set=self._live.settings.value.key_set)
         if after == self._live.settings.value and not is_asked:
             return
-        if (keys := changed_keys(before.options, after.options)) or is_asked:
+        if (keys := changed_keys(before.options, after.options)) or (is_asked and is_accepted):
             logger.info("configuration reloaded", file=self._path, keys=", ".join(keys) or "none")
         if after.tokens != before.tokens:
             logger.info("tokens reloaded", file=tokens_file(after.options), count=len(after.tokens))
@@ -129,13 +129,14 @@ class Reloader:
 
     # ------------------------------------------------------------ on a thread
 
-    def _read(self, known: Settings, is_asked: bool) -> Settings:
+    def _read(self, known: Settings, is_asked: bool) -> tuple[Settings, bool]:
+        """The next settings, and whether the configuration file was accepted."""
         try:
             self._read_configuration(known.options, is_asked)
-            return _settings(self._wanted, known)
+            return _settings(self._wanted, known), True
         except (ConfigError, CertificateError) as error:
             logger.warning("configuration not reloaded", file=self._path, reason=str(error))
-            return _settings(known.options, known)
+            return _settings(known.options, known), False
 
     def _read_configuration(self, running: NodeOptions, is_asked: bool) -> None:
         """Sets `_wanted`. Raises ConfigError."""
