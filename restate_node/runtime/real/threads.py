@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
@@ -18,11 +18,21 @@ async def finish_in_thread(
     Cancelled, it waits for the thread all the same: a file must not be closed, and its number given
     to another file, while a thread still reads from it.
     """
-    running = asyncio.get_running_loop().run_in_executor(threads, work)
+    return await finish(asyncio.get_running_loop().run_in_executor(threads, work))
+
+
+async def finish(work: Awaitable[Result]) -> Result:
+    """The result of `work`. A cancellation reaches only the caller, after `work` has ended."""
+    running = asyncio.ensure_future(work)
+    running.add_done_callback(forget)
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
         await asyncio.wait([running])
-        if not running.cancelled():
-            running.exception()
         raise
+
+
+def forget(ended: asyncio.Future[Result]) -> None:
+    """Retrieve the error of a future that may have no waiter, so that asyncio does not log it."""
+    if not ended.cancelled():
+        ended.exception()

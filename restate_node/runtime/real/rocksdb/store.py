@@ -87,6 +87,7 @@ from restate_node.runtime.real.rocksdb.options import (
     write_options,
 )
 from restate_node.runtime.real.rocksdb.synced_mark import SyncedMark
+from restate_node.runtime.real.threads import finish, forget
 
 logger = structlog.get_logger(__name__)
 
@@ -279,7 +280,8 @@ class RocksStore:
         batch.written()
         if unlogged is not None:
             self._unlogged = unlogged
-            self._group_commit.join_round().add_done_callback(_forget)
+            # If this sync fails, the next caller gets the error.
+            self._group_commit.join_round().add_done_callback(forget)
 
     def sync(self) -> Awaitable[None]:
         """Wait until all earlier writes are durable. Starts no task. Without a log: flush."""
@@ -377,13 +379,7 @@ class RocksStore:
         """
         directory = self._local_path(path)
         await self._in_thread(self._flush_families)
-        copying = asyncio.ensure_future(self._in_thread(lambda: self._make_checkpoint(directory)))
-        copying.add_done_callback(_forget)
-        try:
-            await asyncio.shield(copying)
-        except asyncio.CancelledError:
-            await asyncio.wait([copying])
-            raise
+        await finish(self._in_thread(lambda: self._make_checkpoint(directory)))
 
     async def close(self) -> None:
         """Sync the log, if any; release files and lock. Idempotent; continues if cancelled."""
@@ -429,7 +425,7 @@ class RocksStore:
         running = asyncio.ensure_future(asyncio.to_thread(work))
         self._threads.add(running)
         running.add_done_callback(self._threads.discard)
-        running.add_done_callback(_forget)
+        running.add_done_callback(forget)
         return running
 
     def _sync_log(self) -> None:
@@ -568,9 +564,3 @@ class RocksStore:
         if self._database is None:
             return StoreError(f"{doing} store {self._path.name}: it is closed")
         return store_error(error, f"{doing} store {self._path.name}")
-
-
-def _forget(synced: asyncio.Future[None]) -> None:
-    """Ignore the result of a sync or a thread. The store reports a failure to its next caller."""
-    if not synced.cancelled():
-        synced.exception()
