@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from restate_node.runtime.real.direct_io import supports_direct_io
 from tests.process.node_processes import (
     COMMAND_WITHIN_S,
     HOST,
@@ -21,6 +22,7 @@ from tests.process.node_processes import (
     http,
     run,
 )
+from tests.runtime.real.test_direct_io import uses_direct_io
 
 pytestmark = pytest.mark.process
 
@@ -266,3 +268,15 @@ def test_sigterm_is_an_orderly_end(tmp_path_factory: pytest.TempPathFactory) -> 
 def generation(node: NodeProcess) -> int:
     """The generation of the cluster's only node."""
     return int(node.ctl_json("nodes", "list")["nodes"][0]["generation"])
+
+
+def test_direct_io_can_be_switched_off(node: NodeProcess, tmp_path) -> None:
+    """Goal: the option reaches the log store. Method: compare with a node that does not set it."""
+    switch = "log-server.rocksdb-disable-direct-io-for-flush-and-compactions = true"
+    cached = NodeProcess(tmp_path, "cached", ["default-num-partitions = 1"], tables=[switch])
+    try:
+        cached.start().wait_ready()
+    finally:
+        end([cached])
+    assert not uses_direct_io(cached.data / cached.name / "log-store")
+    assert uses_direct_io(node.data / node.name / "log-store") == supports_direct_io(node.data)

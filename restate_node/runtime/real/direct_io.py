@@ -12,16 +12,31 @@ import resource
 import sys
 from pathlib import Path
 
+import structlog
+
+logger = structlog.get_logger(__name__)
+
 
 def supports_direct_io(directory: Path) -> bool:
-    """False in case of doubt, such as on a full disk. Leaves no file, even after a crash."""
+    """False in case of doubt, such as on a full disk; on Linux, the log then has the reason.
+    Leaves no file, even after a crash.
+    """
     if sys.platform != "linux":
         return False
-    if resource.getrlimit(resource.RLIMIT_FSIZE)[0] != resource.RLIM_INFINITY:
-        return False  # At this limit a direct write can fail as invalid, instead of as too large.
     try:
-        descriptor = os.open(directory, os.O_WRONLY | os.O_TMPFILE | os.O_DIRECT, 0o600)
-        with open(descriptor, "wb", buffering=0) as file, mmap.mmap(-1, mmap.PAGESIZE) as aligned:
-            return file.write(aligned) == len(aligned)
-    except OSError:
+        _write_block(directory, os.O_TMPFILE | os.O_DIRECT)
+    except OSError as error:
+        reason = error.strerror or str(error)
+        logger.info("direct I/O is not used", store=directory.name, reason=reason)
         return False
+    return True
+
+
+def _write_block(directory: Path, flags: int) -> None:
+    if resource.getrlimit(resource.RLIMIT_FSIZE)[0] != resource.RLIM_INFINITY:
+        # At this limit a direct write can fail as invalid, instead of as too large.
+        raise OSError("`ulimit -f` limits the size of files")
+    descriptor = os.open(directory, os.O_WRONLY | flags, 0o600)
+    with open(descriptor, "wb", buffering=0) as file, mmap.mmap(-1, mmap.PAGESIZE) as aligned:
+        if file.write(aligned) != len(aligned):
+            raise OSError("only a part of a block was written")

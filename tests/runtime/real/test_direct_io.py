@@ -6,9 +6,11 @@ import errno
 import os
 import random
 import resource
+import sys
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from restate_node.roles.log_server.log_store import DATA, STORE_OPTIONS
 from restate_node.runtime.real.direct_io import supports_direct_io
@@ -49,8 +51,11 @@ async def test_a_refusal_means_the_page_cache(tmp_path: Path, monkeypatch, code:
         return real_open(path, flags, *rest, **named)
 
     monkeypatch.setattr(os, "open", refusing)
-    await RealDisk(tmp_path).open_store("log", STORE_OPTIONS).close()
+    with capture_logs() as lines:
+        await RealDisk(tmp_path).open_store("log", STORE_OPTIONS).close()
     assert not uses_direct_io(tmp_path / "log")
+    reasons = [line["reason"] for line in lines if line["event"] == "direct I/O is not used"]
+    assert reasons == ([os.strerror(code)] if sys.platform == "linux" else [])
 
 
 def test_a_limit_of_the_file_size_means_the_page_cache(tmp_path: Path, monkeypatch) -> None:
