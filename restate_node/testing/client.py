@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, TypeVar
 
@@ -252,7 +252,7 @@ class Client:
             limit_key = parse_limit_key(limit_key, parse_scope(scope))
         except BadScope as bad:
             raise NotPossible(str(bad)) from None
-        payloads = self._payloads(handler)
+        payloads = replace(self._payloads(handler), argument=argument)
         wanted = CallRequest(
             handler,
             key,

@@ -2,25 +2,23 @@
 
 Bytes are passed unchanged. Other values are JSON if the handler has no serde for them, or if its
 application is not one of the SDK for Python.
+
+A test that passes a model gets the handler's own type back. Any other test may have been written
+for release 0.3.0, which returned JSON values, so it gets a dictionary that also acts as that type.
 """
 
 from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
-from types import new_class
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from pydantic import BaseModel, TypeAdapter
 
 JSON: Final = "application/json"
-MODELS_MAX: Final = 256
-DICT_METHODS: Final = ("__getitem__", "__contains__", "get", "keys", "values", "items")
 _ANY: Final = TypeAdapter[Any](Any)
 
 
@@ -32,6 +30,8 @@ class Payloads:
     """That of its result."""
     serdes: Any = None
     """The SDK's `HandlerIO`."""
+    argument: object = None
+    """That of the call. Its type shows which form of the result the test expects."""
 
     def encode(self, argument: object) -> bytes:
         """The body of a call."""
@@ -47,15 +47,57 @@ class Payloads:
 
     def decode(self, result: bytes) -> Any:
         """What the handler has returned."""
-        if result and self.serdes is not None:
-            serde = self.serdes.output_serde
-            if _is_model(model := getattr(serde, "model", None)) and _is_of_sdk(serde):
-                # A model with aliases or excluded fields may reject the JSON that it has written.
-                with suppress(ValueError, msgspec.DecodeError):
-                    return type(serde)(_also_a_dict(model)).deserialize(result)
-            if not _is_of_sdk(serde):
+        plain = json_or_bytes(result) if self.content_type in (None, JSON) else result
+        typed = self._typed(result)
+        if typed is None:
+            return plain
+        if isinstance(self.argument, BaseModel | msgspec.Struct):
+            return typed
+        if isinstance(plain, dict):
+            return Returned(cast("dict[str, Any]", plain), typed)
+        is_own_format = isinstance(plain, bytes) and not isinstance(self.argument, bytes)
+        return typed if is_own_format else plain
+
+    def _typed(self, result: bytes) -> object:
+        """The result as a model, or as the user's own serde reads it. Otherwise None."""
+        if not result or self.serdes is None:
+            return None
+        serde = self.serdes.output_serde
+        if not _is_of_sdk(serde):
+            return serde.deserialize(result)
+        if _is_model(getattr(serde, "model", None)):
+            # A model with aliases or excluded fields may reject the JSON that it has written.
+            with suppress(ValueError, msgspec.DecodeError):
                 return serde.deserialize(result)
-        return json_or_bytes(result) if self.content_type in (None, JSON) else result
+        return None
+
+
+class Returned(dict[str, Any]):
+    """The JSON of a result, which also has the attributes of its typed form, and equals both."""
+
+    __slots__ = ("_typed",)
+
+    def __init__(self, plain: dict[str, Any], typed: object) -> None:
+        super().__init__(plain)
+        self._typed = typed
+
+    @property
+    def __class__(self) -> type:  # type: ignore[override]  # `isinstance` then accepts both.
+        return type(self._typed)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("__copy__", "__deepcopy__", "__setstate__"):  # A copy is a dictionary, too.
+            raise AttributeError(name)
+        return getattr(self._typed, name)
+
+    def __reduce_ex__(self, _: object) -> tuple[type, tuple[object, ...]]:
+        return dict, (dict(self),)
+
+    def __eq__(self, other: object) -> bool:
+        return dict(self) == other if isinstance(other, dict) else self._typed == other
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
 
 
 def serdes_in(application: object, service: str, handler: str) -> Any:
@@ -89,37 +131,3 @@ def _plain(value: object) -> Any:
     if isinstance(value, msgspec.Struct):
         return msgspec.to_builtins(value)
     return _ANY.dump_python(value, mode="json")
-
-
-@lru_cache(maxsize=MODELS_MAX)
-def _also_a_dict(model: Any) -> Any:
-    """A subclass that also equals its JSON, and can be read like it: tests that were written for
-    release 0.3.0 expect dictionaries.
-    """
-
-    def equals(self: object, other: object) -> bool:
-        return _plain(self) == (_plain(other) if isinstance(other, model) else other)
-
-    def differs(self: object, other: object) -> bool:
-        return not equals(self, other)
-
-    def as_on_dict(name: str) -> Callable[..., object]:
-        def method(self: object, *arguments: object) -> object:
-            return getattr(_plain(self), name)(*arguments)
-
-        return method
-
-    members: dict[str, object] = {
-        "__eq__": equals,
-        "__ne__": differs,
-        "__hash__": model.__hash__,
-    }
-    fields = {*getattr(model, "model_fields", ()), *getattr(model, "__struct_fields__", ())}
-    for name in DICT_METHODS:
-        if name not in fields and not hasattr(model, name):
-            members[name] = as_on_dict(name)
-    members["__module__"] = model.__module__
-    options: dict[str, object] = {}
-    if issubclass(model, msgspec.Struct):
-        options = {"tag": model.__struct_config__.tag}
-    return new_class(model.__name__, (model,), options, lambda body: body.update(members))

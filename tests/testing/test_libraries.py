@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
+import json
 import threading
 from datetime import date, timedelta
 from typing import Any
@@ -97,19 +99,20 @@ async def test_the_loop_names_what_it_lacks(restate: Cluster) -> None:
 async def test_calls_have_the_types_of_their_handlers(restate: Cluster) -> None:
     """Goal: models and serdes in both directions, and dictionaries as before. Method: echoes."""
     model, plain = Order(due=date(2026, 1, 2)), {"due": "2026-01-02"}
-    for argument in (model, plain):
-        result = await restate.call("Shop/order", argument)
-        assert isinstance(result, Order) and result.due == model.due
-        assert model == result == plain and result["due"] == plain["due"]
-        assert "due" in result and result.get("x", 1) == 1 and {**result} == dict(result) == plain
+    assert type(typed := await restate.call("Shop/order", model)) is Order and typed == model
+    result = await restate.call("Shop/order", plain)
+    assert isinstance(result, Order) and result.due == model.due and model == result == model
+    assert isinstance(result, dict) and result == plain and result["due"] == plain["due"]
+    assert json.loads(json.dumps(result)) == copy.deepcopy(result) == {**result} == plain
     result = await (await restate.send("Shop/point", Point(1))).attach()
-    assert isinstance(result, Point) and Point(1) == result == {"x": 1}
+    assert isinstance(result, Point) and result == Point(1)
     assert await restate.call("Shop/reverse", ["a", "b"]) == ["b", "a"]
+    assert await restate.call("Shop/reverse", b"a b") == b"b a"
 
 
 async def test_an_equal_result_is_not_unequal(restate: Cluster) -> None:
     """Goal: `!=` agrees with `==`. Method: a struct, which has an operator of its own."""
-    result = await restate.call("Shop/point", Point(1))
+    result = await restate.call("Shop/point", {"x": 1})
     assert [result != other for other in (Point(1), {"x": 1}, Point(2))] == [False, False, True]
 
 
