@@ -111,7 +111,8 @@ class IngressRequest:
         if given is None:
             return None
         try:
-            delay_ms = parse_duration_ms(given)
+            # The client of the Python SDK sends milliseconds without a unit.
+            delay_ms = parse_duration_ms(f"{given}ms" if given.isdecimal() else given)
         except ValueError as error:
             raise Refused(400, f"bad delay query parameter: {error}") from None
         if delay_ms > DELAY_MS_MAX:

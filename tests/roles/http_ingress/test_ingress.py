@@ -153,6 +153,9 @@ def test_send_and_delayed_send() -> None:
         assert later.json["executionTime"].endswith("000000Z")
         none = await bench.request("POST", "/Greeter/greet/send?delay=0s", b"1")
         assert "executionTime" in none.json
+        now_ms = bench.world.clock.unix_ms()
+        await bench.request("POST", "/Greeter/greet/send?delay=300", b"1")  # as the SDK's client
+        assert bench.submitted[3][1].invocation.start_at_ms == now_ms + 300
 
     ingress_world(scenario)
 
