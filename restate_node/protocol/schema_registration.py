@@ -30,7 +30,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
-from restate_node.types.execution.schema import Deployment, Schema, Service
+from restate_node.types.execution.schema import Deployment, ProtocolMode, Schema, Service
 from restate_node.types.execution.targets import ServiceType
 from restate_node.types.ids import Version
 
@@ -228,6 +228,13 @@ def _check_deployment(discovered: Deployment) -> RegistrationRefusal | None:
                 f"[META0005] cannot insert/modify service '{name}' as it contains a reserved name"
             )
             return RegistrationRefusal(RefusalKind.INVALID, text, "META0005")
+    sessions = [name for name, service in discovered.services.items() if service.is_session]
+    if sessions and discovered.mode is ProtocolMode.REQUEST_RESPONSE:
+        text = (
+            f"the session object '{sessions[0]}' cannot run over HTTP/1.1 or on AWS Lambda: "
+            "serve it over HTTP/2, for example with restate.serve"
+        )
+        return RegistrationRefusal(RefusalKind.INVALID, text)
     return None
 
 

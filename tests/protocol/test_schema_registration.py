@@ -17,6 +17,7 @@ from restate_node.protocol.schema_registration import (
     update,
 )
 from restate_node.types.execution.schema import (
+    HIDDEN_NAMES_KEY,
     Deployment,
     Handler,
     HttpVersion,
@@ -120,6 +121,20 @@ def test_reserved_names(name: str) -> None:
     assert isinstance(
         register(EMPTY, deployment(1, service("restated")), force=False, breaking=False), Registered
     )
+
+
+@pytest.mark.parametrize(("hidden", "is_refused"), [("sync", True), ("sync,a", True), ("a", False)])
+def test_a_session_needs_both_directions(hidden: str, is_refused: bool) -> None:
+    """Goal: a session is refused by name where the SDK would pause each of its calls."""
+    notes = service("Notes", kind=ServiceType.VIRTUAL_OBJECT)
+    found = deployment(1, replace(notes, metadata={HIDDEN_NAMES_KEY: hidden}))
+    registered(EMPTY, found)
+    found = replace(found, mode=ProtocolMode.REQUEST_RESPONSE)
+    if is_refused:
+        result = register(EMPTY, found, force=False, breaking=False)
+        assert "'Notes'" in refused(result, RefusalKind.INVALID)
+    else:
+        registered(EMPTY, found)
 
 
 @pytest.mark.parametrize("versions", [(1, 4), (8, 9)])

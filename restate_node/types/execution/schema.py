@@ -193,6 +193,12 @@ class Service:
         """The work to decode, encode or show it, in the units of `types.steps`."""
         return 1 + len(self.handlers)
 
+    @property
+    def is_session(self) -> bool:
+        """Whether it is a session object of the Python SDK, which hides its entries `sync`."""
+        hidden = self.metadata.get(HIDDEN_NAMES_KEY, "").split(",")
+        return self.type is ServiceType.VIRTUAL_OBJECT and hidden[0] == "sync"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deployment:
@@ -283,7 +289,7 @@ class ResolvedHandler:
         return Retention(outcome_ms, min(self.journal_retention_ms, outcome_ms))
 
 
-SESSION_METADATA_KEY: Final = "dev.restate.tooling.journal.hidden.names"
+HIDDEN_NAMES_KEY: Final = "dev.restate.tooling.journal.hidden.names"
 _DEFAULTS: Final = HandlerDefaults()
 _Found: TypeAlias = tuple[HandlerDefaults, ResolvedHandler]
 
@@ -375,7 +381,7 @@ def _resolve(
         public=service.public and handler.public is not False,
         deployment=deployment.id,
         revision=service.revision,
-        is_session=SESSION_METADATA_KEY in service.metadata,
+        is_session=service.is_session,
         input=handler.input,
         output=handler.output,
         idempotency_retention_ms=_first(
