@@ -2,7 +2,7 @@
 
     restatectl [options] <noun> <command> [arguments] [options]
 
-    app ──names──▶ commands/<noun>.py ──session──▶ connection ──link──▶ nodes
+    app ──names──▶ commands/<noun> ──session──▶ connection ──link──▶ nodes
                           │
                           └──▶ Report ──▶ text or JSON
 
@@ -13,7 +13,7 @@ noun turns answers into rows and is tested without a server.
 from __future__ import annotations
 
 import inspect
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -21,41 +21,45 @@ from restate_node import version_line
 from restate_node.ctl.command import accept_common_options, emit
 from restate_node.ctl.groups import prefix_group
 
-_COMMANDS = "restate_node.ctl.commands"
+NOUNS: Final = {
+    "status": "Overview of the cluster: nodes, leaders, logs, metadata",
+    "doctor": "What is wrong with the cluster, and what to do",
+    "nodes": "The nodes of the cluster",
+    "logs": "The logs: chains of segments, tails, records",
+    "partitions": "Partition processors: leaders, followers, progress",
+    "config": "The configuration of the cluster",
+    "metadata": "Raw objects of the metadata store",
+    "metadata-server": "The servers of the metadata store (alias: ms)",
+    "replicated-loglet": "Log servers and single loglets",
+    "snapshots": "Snapshots of partitions",
+    "schedules": "Handlers that the cluster calls at certain times",
+    "storage": "The databases on the disks of the nodes",
+    "sql": "Query nodes, logs and partitions with SQL",
+    "why": "Decisions about a log or a partition, and what an invocation waits for",
+    "backup": "The continuous backup of the cluster",
+    "restore": "Turn new nodes into the cluster of a backup",
+    "hold": "Stop all handlers and timers, until `release`",
+    "release": "Let a cluster on hold run handlers again",
+    "tokens": "Tokens for the admin port and the ingress port",
+    "completions": "Shell completion of commands and options",
+    "provision": "Turn new nodes into a cluster",
+}
+"""Each noun with its line of help. Its commands are the `app` of `commands/<noun>`."""
 
-NOUNS: tuple[tuple[str, str, str], ...] = (
-    ("status", "status", "Overview of the cluster: nodes, leaders, logs, metadata"),
-    ("doctor", "doctor", "What is wrong with the cluster, and what to do"),
-    ("nodes", "node_retirement", "The members of the cluster"),
-    ("logs", "log_changes", "The logs: chains of segments, tails, records"),
-    ("partitions", "partition_policies", "Partition processors: leaders, followers, progress"),
-    ("config", "config", "The configuration of the cluster"),
-    ("metadata", "metadata", "Raw objects of the metadata store"),
-    ("metadata-server", "metadata_recovery", "The servers of the metadata store (alias: ms)"),
-    ("replicated-loglet", "loglet_repair", "Log servers and single loglets"),
-    ("snapshots", "snapshots", "Snapshots of partitions"),
-    ("schedules", "schedules", "Handlers that the cluster calls at certain times"),
-    ("storage", "storage", "The databases on the disks of the nodes"),
-    ("sql", "sql", "Query nodes, logs and partitions with SQL"),
-    ("why", "why", "Decisions about a log or a partition, and what an invocation waits for"),
-    ("backup", "backup", "The continuous backup of the cluster"),
-    ("restore", "restore", "Turn new nodes into the cluster of a backup"),
-    ("hold", "hold", "Stop all handlers and timers, until `release`"),
-    ("release", "release", "Let a cluster on hold run handlers again"),
-    ("tokens", "tokens", "Tokens for the admin port and the ingress port"),
-    ("completions", "completions", "Shell completion of commands and options"),
-    ("provision", "provision", "Turn new nodes into a cluster"),
-)
-"""Name, module, and line of help."""
+ALIASES: Final = {
+    "ms": "metadata-server",
+    # Abbreviations that a release has accepted, and that a later noun shares.
+    "d": "doctor",
+    "r": "replicated-loglet",
+    "re": "replicated-loglet",
+}
 
 
 def build_app() -> typer.Typer:
     """The whole tool; nouns are loaded when they are chosen."""
+    modules = {name: f"restate_node.ctl.commands.{name.replace('-', '_')}" for name in NOUNS}
     app = typer.Typer(
-        cls=prefix_group(
-            {"ms": "metadata-server", "r": "replicated-loglet", "re": "replicated-loglet"},
-            {name: f"{_COMMANDS}.{module}" for name, module, _ in NOUNS},
-        ),
+        cls=prefix_group(ALIASES, modules),
         help=(
             "Inspects and operates a Restate cluster.\n\n"
             "Any unique prefix of a command works, too: `restatectl log l`.\n\n"
@@ -68,7 +72,7 @@ def build_app() -> typer.Typer:
         pretty_exceptions_enable=False,
     )
     accept_common_options(app, _version_option())
-    for name, _, help_line in NOUNS:
+    for name, help_line in NOUNS.items():
         app.add_typer(typer.Typer(), name=name, help=help_line)
     return app
 

@@ -116,6 +116,11 @@ def noun(help_text: str, aliases: Mapping[str, str] | None = None) -> typer.Type
     return app
 
 
+def part() -> typer.Typer:
+    """The commands of one module of a noun's package, whose `__init__` adds them to the noun."""
+    return typer.Typer()
+
+
 def single(help_text: str | None = None) -> typer.Typer:
     """The application of a noun that is a command itself."""
     return typer.Typer(help=help_text, add_completion=False, rich_markup_mode=None)

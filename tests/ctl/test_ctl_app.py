@@ -132,7 +132,7 @@ def full_node() -> FakeNode:
     return node
 
 
-@pytest.mark.parametrize("arguments", [["--help"], *([name, "--help"] for name, _, _ in NOUNS)])
+@pytest.mark.parametrize("arguments", [["--help"], *([name, "--help"] for name in NOUNS)])
 def test_every_noun_has_a_help_page(arguments: list[str], capsys: pytest.CaptureFixture[str]):
     """Goal: help everywhere, with the common options. How: ask each noun."""
     assert run(arguments) == 0
@@ -150,8 +150,8 @@ def commands() -> Iterator[list[str]]:
             path = words if words == [name] else [*words, name]
             yield from below(path, command) if hasattr(command, "commands") else [path]
 
-    for noun, module, _ in NOUNS:
-        app = get_command(import_module(f"restate_node.ctl.commands.{module}").app)
+    for noun in NOUNS:
+        app = get_command(import_module(f"restate_node.ctl.commands.{noun.replace('-', '_')}").app)
         yield from below([noun], app) if hasattr(app, "commands") else [[noun]]
 
 

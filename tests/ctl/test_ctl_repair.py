@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from restate_node.ctl.commands.loglet_repair import progress_line
+from restate_node.ctl.commands.replicated_loglet.repair import progress_line
 from restate_node.ctl.output.progress import bar_line
 from restate_node.types.ids import LogId, SegmentIndex, loglet_id
 from restate_node.types.nodes import Role, StorageState

@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from restate_node.ctl.commands import node_retirement
+from restate_node.ctl.commands.nodes import retirement
 from restate_node.protocol.controller.retirement import Step
 from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateResponse, DescribeLogResponse
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
@@ -56,8 +56,8 @@ def test_retire(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Goal: it changes nothing before the question, and ends. Method: the last answer repeats."""
-    monkeypatch.setattr(node_retirement, "LOOK_AGAIN_S", 0.01)
-    monkeypatch.setattr(node_retirement, "TROUBLE_S_MAX", 0.5)
+    monkeypatch.setattr(retirement, "LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr(retirement, "TROUBLE_S_MAX", 0.5)
     fake, asked = Operable(), list[Any]()
 
     def answer(request: Any) -> Any:
@@ -81,7 +81,7 @@ def test_retire_as_json(ctl: Ctl) -> None:
     with fake:
         ended = ctl("-s", fake.address, "nodes", "retire", "N2", "--dry-run", "--json")
     assert json.loads(ended.stdout)["steps"][0] == {"name": "replicas", "count": 2}
-    assert list(node_retirement.STEPS) == [step.value for step in Step]
+    assert list(retirement.STEPS) == [step.value for step in Step]
 
 
 @pytest.mark.parametrize(

@@ -1,1 +1,1 @@
-"""The commands of `restatectl`. A module is loaded only when one of its commands runs."""
+"""The commands of `restatectl`: one module or package for each noun, loaded when it is chosen."""

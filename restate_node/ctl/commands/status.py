@@ -13,14 +13,14 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client.facts import collect_facts
 from restate_node.ctl.command import Session, command, single
-from restate_node.ctl.commands.nodes import (
+from restate_node.ctl.commands.nodes.configuration import (
     list_nodes,
     roles_text,
     status_text,
     title,
     unprovisioned_report,
 )
-from restate_node.ctl.commands.partitions import processors, transfer_text
+from restate_node.ctl.commands.partitions.listing import processors, transfer_text
 from restate_node.ctl.errors import CtlError, NotProvisioned
 from restate_node.ctl.output.findings import verdict_lines
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
@@ -266,7 +266,7 @@ async def _metadata_states(
 async def _long_form(session: Session) -> Report:
     from restate_node.ctl.commands.logs import list_logs
     from restate_node.ctl.commands.metadata_server import list_servers
-    from restate_node.ctl.commands.partitions import list_partitions
+    from restate_node.ctl.commands.partitions.listing import list_partitions
 
     parts = {
         "nodes": await list_nodes(session, extra=True),

@@ -5,8 +5,12 @@ from __future__ import annotations
 import json
 import re
 
-from restate_node.ctl.commands import config, logs, metadata_server, nodes, partitions, status
-from restate_node.ctl.commands import replicated_loglet as loglets
+from restate_node.ctl.commands import config, status
+from restate_node.ctl.commands.logs import reading as logs
+from restate_node.ctl.commands.metadata_server import voters as metadata_server
+from restate_node.ctl.commands.nodes import configuration as nodes
+from restate_node.ctl.commands.partitions import listing as partitions
+from restate_node.ctl.commands.replicated_loglet import servers as loglets
 from restate_node.ctl.errors import CallFailed
 from restate_node.ctl.output.chain_rows import HLC_EPOCH_MS, HLC_LOGICAL_BITS
 from restate_node.ctl.output.render import (

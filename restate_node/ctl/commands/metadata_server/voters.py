@@ -1,4 +1,4 @@
-"""`restatectl metadata-server`: the servers of the metadata store."""
+"""`restatectl metadata-server`, the commands that list, add and remove voters."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import Nodes
 from restate_node.ctl.client.connection import Cluster, failures_text
-from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.commands.nodes import status_text
+from restate_node.ctl.command import Session, command, part
+from restate_node.ctl.commands.nodes.configuration import status_text
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, Reply, via
@@ -42,7 +42,7 @@ _OUTCOME_TEXT = {
 
 Answers = Mapping[PlainNodeId, "StatusResponse | CtlError"]
 
-app = noun("The servers of the metadata store.", {"servers": "list-servers", "ls": "list-servers"})
+app = part()
 
 
 def _members(configuration: MetadataServerConfiguration) -> list[str]:

@@ -17,8 +17,7 @@ import typer
 
 from restate_node.ctl.client.connection import Cluster, failures_text
 from restate_node.ctl.client.link import Link
-from restate_node.ctl.command import Session, command
-from restate_node.ctl.commands.metadata_server import app
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import parse_node
 from restate_node.ctl.output.columns import Column, Columns
@@ -32,7 +31,7 @@ from restate_node.wire.pb.operator_pb2 import (
     RecoverMetadataResponse,
 )
 
-__all__ = ["app"]
+app = part()
 
 LOSSES = (
     "What may be lost permanently:",

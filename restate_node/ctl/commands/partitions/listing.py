@@ -1,4 +1,4 @@
-"""`restatectl partitions`: which node runs which partition, and how far it has come."""
+"""`restatectl partitions list` and `generate-metadata`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import DraftVersion, Pretty
-from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.output.columns import ABSENT, Column, Columns, precisely, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style, draft_report
 from restate_node.ctl.output.times import TimeStyle
@@ -51,7 +51,7 @@ class Sort(StrEnum):
     ACTIVE = "active"
 
 
-app = noun("Partition processors: leaders, followers, and their progress.", {"status": "list"})
+app = part()
 
 
 @dataclass(frozen=True, slots=True)

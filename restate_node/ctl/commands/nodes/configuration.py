@@ -1,4 +1,4 @@
-"""`restatectl nodes`: the members of the cluster."""
+"""`restatectl nodes`, the commands that show and edit the nodes configuration."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
 from restate_node.ctl.client.connection import Answer
-from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.node_states import (
     remove_nodes,
     set_storage_states,
@@ -53,7 +53,7 @@ _ROLE_STATUSES = {
 Idents = Mapping[PlainNodeId, IdentResponse]
 Liveness = Mapping[PlainNodeId, bool]
 
-app = noun("The members of the cluster.", {"r": "remove", "re": "remove"})
+app = part()
 
 
 def roles_text(roles: Iterable[str]) -> str:

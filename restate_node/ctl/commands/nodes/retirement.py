@@ -14,8 +14,7 @@ from typing import Annotated, Final
 import typer
 
 from restate_node.ctl.arguments import DryRun
-from restate_node.ctl.command import Session, command
-from restate_node.ctl.commands.nodes import app
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import known_nodes, parse_node
 from restate_node.ctl.output.progress import ProgressBar, bar_line
@@ -25,7 +24,7 @@ from restate_node.types.nodes import Role
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import RetirementStep, RetireNodeRequest, RetireNodeResponse
 
-__all__ = ["app"]
+app = part()
 
 LOOK_AGAIN_S: Final = 0.3
 TROUBLE_S_MAX: Final = 30.0

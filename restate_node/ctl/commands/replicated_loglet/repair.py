@@ -15,8 +15,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import DryRun
-from restate_node.ctl.command import Session, command
-from restate_node.ctl.commands.replicated_loglet import app
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
 from restate_node.ctl.output.columns import Column, Columns
@@ -32,7 +31,7 @@ from restate_node.wire.pb.operator_pb2 import (
     StartRepairRequest,
 )
 
-__all__ = ["app"]
+app = part()
 
 LOOK_AGAIN_S = 0.2
 SILENCES_MAX = 5

@@ -1,4 +1,4 @@
-"""`restatectl replicated-loglet`: log servers, and single loglets on them."""
+"""`restatectl replicated-loglet`, the commands about log servers and what they store."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
-from restate_node.ctl.command import Session, command, noun
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.node_states import set_storage_states, storage_cell
 from restate_node.ctl.errors import parsing
 from restate_node.ctl.node_lists import known_nodes, parse_nodes
@@ -40,10 +40,7 @@ Loglet = Annotated[
     str, typer.Argument(metavar="LOGLET_ID", help="Such as 0_1 (log 0, segment 1), or its number.")
 ]
 
-app = noun(
-    "Low level: log servers, and single loglets on them.",
-    {"servers": "list-servers", "nodes": "list-servers", "ls": "list-servers"},
-)
+app = part()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
-from restate_node.ctl.command import Session, command
-from restate_node.ctl.commands.logs import app
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.edits.trims import confirm_trim
 from restate_node.ctl.errors import CtlError, UsageError, parsing
@@ -52,7 +51,7 @@ from restate_node.wire.pb.common_pb2 import NodeId
 from restate_node.wire.pb.methods import ClusterCtrlSvc
 from restate_node.wire.storage_codec import CodecError, decode_any
 
-__all__ = ["app"]
+app = part()
 
 DEFAULT_REASON = "sealed by an operator"
 

@@ -10,8 +10,7 @@ import typer
 
 from restate_node.ctl.arguments import OnePartition, RangesOrAll
 from restate_node.ctl.client.connection import CallsFailed
-from restate_node.ctl.command import Session, command
-from restate_node.ctl.commands.partitions import app
+from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.epochs import chosen_partitions
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
@@ -33,6 +32,8 @@ from restate_node.wire.pb.methods import IntegritySvc
 
 EQUAL, DIFFERENT, UNKNOWN = "equal", "different", "unknown"
 _STYLES: Final = {EQUAL: Style.GOOD, DIFFERENT: Style.BAD}
+
+app = part()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""`restatectl logs`: the chains of the logs, where they end, and their records."""
+"""`restatectl logs`, the commands that read: chains, tails and records."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import typer
 
 from restate_node.ctl.arguments import LSN_MAX, OneLog, Ranges, RangesOrAll
 from restate_node.ctl.client.log_pages import followed, pages, tail_of
-from restate_node.ctl.command import Session, command, emit, noun
+from restate_node.ctl.command import Session, command, emit, part
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.id_ranges import checked_ids, known_ids, unknown_text
 from restate_node.ctl.output.chain_rows import (
@@ -39,10 +39,7 @@ SEGMENTS_SHOWN_DEFAULT = 25
 FIND_TAIL_TIMEOUT_MS = 10_000
 
 # These prefixes were unique before there were `read` and `tail`.
-app = noun(
-    "The logs: chains of segments, where they end, and their records.",
-    {"r": "reconfigure", "re": "reconfigure", "t": "trim"},
-)
+app = part()
 
 Payloads = Annotated[
     bool, typer.Option("--payloads", help="Also show payloads, values of state, and headers.")

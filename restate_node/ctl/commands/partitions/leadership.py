@@ -10,7 +10,7 @@ import typer
 
 from restate_node.ctl.arguments import FreezeReason, Ranges, RangesOrAll
 from restate_node.ctl.command import Session, command, noun
-from restate_node.ctl.commands.partitions import processors
+from restate_node.ctl.commands.partitions.listing import processors
 from restate_node.ctl.edits.epochs import UNPLACED, Epoch, change_epochs, epochs_report, read_epochs
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
