@@ -14,7 +14,7 @@ import restate
 from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import EndpointAddress, HttpVersion, RequestHead, fetch
 from restate_node.types.access import AccessRole, TokenEntry, hash_of, tokens_text
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually
+from tests.process.node_processes import NodeProcess, end, eventually
 
 WITHIN_S = 60.0
 mirror = restate.Service("Mirror")
@@ -61,7 +61,6 @@ def write_tokens(directory: Path, entries: Sequence[TokenEntry] = ENTRIES) -> st
 @contextmanager
 def running(directory: Path, *lines: str) -> Iterator[NodeProcess]:
     """`lines` are in `tables`, which tests may change."""
-    clean_environment()
     node = NodeProcess(directory, "n1", ["default-num-partitions = 1"], tables=list(lines))
     try:
         yield node.start().wait_ready()

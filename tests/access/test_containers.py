@@ -20,7 +20,7 @@ from tests.access.guarded_node import (
 )
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
 from tests.diagnosis.doctor_calls import diagnose
-from tests.process.node_processes import PROGRAMS, NodeProcess, clean_environment, end, run
+from tests.process.node_processes import PROGRAMS, NodeProcess, end, run
 from tests.runtime.authority import Authority
 from tests.waiting import until
 
@@ -47,7 +47,6 @@ def test_a_revocation_keeps_the_inode(tmp_path: Path) -> None:
 @pytest.mark.skipif("os.system('unshare -rm true') != 0", reason="needs user namespaces")
 async def test_a_file_that_is_mounted_by_itself(tmp_path: Path) -> None:
     """Goal: revocations arrive, and a replaced file is reported. How: a namespace of mounts."""
-    clean_environment()
     outside, inside = tmp_path / "tokens.toml", tmp_path / "mounted tokens.toml"
     write_tokens(tmp_path)
     inside.touch()

@@ -17,8 +17,9 @@ from tests.chaos.load import SERVICES, Load
 from tests.chaos.plan import NODES
 from tests.chaos.redundancy import REPLICATION, what_is_missing
 from tests.chaos.relay import Relays
+from tests.ports import free_ports
 from tests.process.disk_brake import COMPILER, fit_brake
-from tests.process.node_processes import HOST, NodeProcess, end, free_ports, guarded, http
+from tests.process.node_processes import HOST, NodeProcess, end, guarded, http
 from tests.process.sdk_services import serve_here
 
 WITHIN_S: Final = 120.0

@@ -16,7 +16,8 @@ from tests.chaos.ledger import Balance, ChaosFailed, Ledger
 from tests.chaos.plan import NODES, Kind, plan
 from tests.chaos.redundancy import what_is_missing
 from tests.chaos.relay import Relays
-from tests.process.node_processes import HOST, free_ports
+from tests.ports import free_ports
+from tests.process.node_processes import HOST
 
 IDS = ["N1", "N2", "N3"]
 NAMES = ["node-1", "node-2", "node-3"]

@@ -23,7 +23,8 @@ from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 from tests.access.guarded_node import WITHIN_S, token, write_tokens
 from tests.access.provider import Signer
-from tests.process.node_processes import HOST, eventually, free_ports, guarded, http, run
+from tests.ports import free_ports
+from tests.process.node_processes import HOST, eventually, guarded, http, run
 from tests.tidy.sources import ROOT
 
 FOLDER = ROOT / "config/kubernetes"

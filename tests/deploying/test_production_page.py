@@ -11,7 +11,8 @@ import pytest
 
 from tests.access.guarded_node import WITHIN_S, write_tokens
 from tests.deploying.test_kubernetes import SECRET, start
-from tests.process.node_processes import HOST, Outcome, eventually, free_ports, http, run
+from tests.ports import free_ports
+from tests.process.node_processes import HOST, Outcome, eventually, http, run
 from tests.tidy.sources import ROOT
 
 PAGE = (ROOT / "docs/production.md").read_text(encoding="utf-8")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.runtime.real.host.service_manager import ServiceManager
-from tests.process.node_processes import PROGRAMS, NodeProcess, clean_environment, end, http
+from tests.process.node_processes import PROGRAMS, NodeProcess, end, http
 from tests.tidy.sources import ROOT
 
 UNIT = ROOT / "config/systemd/restate-node.service"
@@ -21,7 +21,6 @@ def test_a_node_reports_to_its_manager(tmp_path: Path, monkeypatch: pytest.Monke
     """Goal: it is ready only when it serves, feeds the watchdog all the time, and announces its
     stop. How: a socket in the role of systemd, and a node that waits to be provisioned.
     """
-    clean_environment()
     node = NodeProcess(tmp_path, "n1", ["default-num-partitions = 1", "auto-provision = false"])
     name = f"restate-test-{node.fabric_port}"
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")

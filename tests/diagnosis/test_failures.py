@@ -18,14 +18,13 @@ import restate
 from tests.chaos.cluster import Cluster as RelayedCluster
 from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, first_finding, follow
 from tests.page.shop import cluster
+from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
     PROGRAMS,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
-    free_ports,
 )
 from tests.process.sdk_services import serve_here, serving
 from tests.promises.test_bad_repositories import object_store
@@ -44,7 +43,6 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
     """Not started."""
-    clean_environment()
     made = NodeProcess(tmp_path, "node-1", ["default-num-partitions = 2"])
     yield made
     end([made])
@@ -108,7 +106,6 @@ def test_a_replication_above_the_living_nodes(nodes: list[NodeProcess]) -> None:
 
 def test_a_cut_link_and_a_node_that_is_cut_off(tmp_path: Path) -> None:
     """Goal: both are named, although all nodes answer the operator. Method: relays."""
-    clean_environment()
     with closing(RelayedCluster(tmp_path)) as relayed:
         first, second, third = (relayed.add_node() for _ in range(3))
         for member in relayed.members:

@@ -32,12 +32,12 @@ from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
 from tests.access.guarded_node import logged, token, wait_for_line, write_tokens
+from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
     NodeProcess,
     end,
     eventually,
-    free_ports,
     guarded,
     http,
     run,

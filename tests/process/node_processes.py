@@ -25,12 +25,11 @@ from threading import Event
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from restate_node.runtime.real.sockets.front_address import free_port
+from tests.ports import HOST, free_ports
 from tests.process.endpoint import counter_endpoint
 
 T = TypeVar("T")
 
-HOST: Final = "127.0.0.1"
 READY_WITHIN_S: Final = 60.0
 """Seconds on an idle machine of two cores; tests also run on busy ones."""
 STOPPED_WITHIN_S: Final = 5.0
@@ -264,11 +263,6 @@ def eventually(
     return value
 
 
-def free_ports(count: int) -> list[int]:
-    """Free ports of the loopback address."""
-    return [free_port(HOST) for _ in range(count)]
-
-
 def end(nodes: Sequence[NodeProcess]) -> None:
     """Kill the nodes that are still running."""
     for node in nodes:
@@ -278,5 +272,6 @@ def end(nodes: Sequence[NodeProcess]) -> None:
 
 def clean_environment() -> None:
     """Variables of the person who runs the tests must not configure the nodes."""
-    for name in [name for name in os.environ if name.upper().startswith(("RESTATE", "HTTP_PROXY"))]:
-        del os.environ[name]
+    for name in list(os.environ):
+        if name.upper().startswith(("RESTATE", "HTTP_PROXY", "RUST_LOG")):
+            del os.environ[name]

@@ -12,8 +12,9 @@ import restate
 from hypercorn.asyncio import serve
 from hypercorn.config import Config
 
-from restate_node.runtime.real.sockets.front_address import ListenAddress, free_port
-from tests.process.node_processes import HOST, free_ports
+from restate_node.runtime.real.sockets.front_address import ListenAddress
+from tests.ports import free_ports
+from tests.process.node_processes import HOST
 
 
 def serve_here(*services: restate.Service | restate.VirtualObject) -> str:
@@ -23,7 +24,7 @@ def serve_here(*services: restate.Service | restate.VirtualObject) -> str:
 
 def serve_application(application: Any, host: str = HOST) -> str:
     """The same for any ASGI application."""
-    config, address = Config(), ListenAddress(host, free_port(host))
+    config, address = Config(), ListenAddress(host, *free_ports(1))
     config.bind, config.loglevel = [str(address)], "ERROR"
     serving = serve(application, config, shutdown_trigger=asyncio.Event().wait)
     threading.Thread(target=asyncio.run, args=(serving,), daemon=True).start()

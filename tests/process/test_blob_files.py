@@ -13,7 +13,7 @@ import restate
 
 from restate_node.runtime.real.rocksdb.options import BLOB_BYTES_MIN
 from tests.diagnosis.doctor_calls import be_healthy
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
+from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.released import unpack_release
 from tests.process.sdk_services import serve_here
 from tests.process.test_three_nodes import trio
@@ -37,7 +37,6 @@ async def get(ctx: restate.ObjectContext) -> str | None:
 
 @pytest.fixture
 def nodes(tmp_path: Path):
-    clean_environment()
     nodes = trio(tmp_path)
     yield nodes
     end(nodes)
@@ -114,7 +113,6 @@ def test_the_previous_release_reads_them(nodes: list[NodeProcess], tmp_path: Pat
 
 def test_a_backup_contains_them(tmp_path: Path) -> None:
     """Goal: a restore has all values. Method: lose the only node."""
-    clean_environment()
     url, partitions = f"file://{tmp_path}/backup", "default-num-partitions = 2"
     old = NodeProcess(tmp_path / "old", "n1", [partitions, f'backup.destination = "{url}"'])
     new = NodeProcess(tmp_path / "new", "n1", [partitions, f'restore-from = "{url}"'])

@@ -17,7 +17,6 @@ from restate_node.runtime.real.sockets.front_address import free_port
 from tests.process.node_processes import (
     READY_WITHIN_S,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
     http,
@@ -53,7 +52,6 @@ class DefaultNode(NodeProcess):
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
-    clean_environment()
     started = DefaultNode(
         tmp_path, "node", fabric_port=free_port(), admin_port=free_port(), ingress_port=free_port()
     ).start()

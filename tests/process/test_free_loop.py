@@ -26,7 +26,7 @@ from restate.serde import BytesSerde
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from tests.process import watched_node
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
+from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here
 
 pytestmark = pytest.mark.process
@@ -141,7 +141,6 @@ async def read_last_key(ctx: restate.ObjectContext, _: int) -> bool:
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """One node with 2 GB whose loop is watched closely, and its service."""
-    clean_environment()
     started = NodeProcess(
         tmp_path_factory.mktemp("free-loop"),
         "watched",

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
+from tests.process.node_processes import NodeProcess, end, eventually, http
 
 pytestmark = pytest.mark.process
 
@@ -25,7 +25,6 @@ VALUE = bytes(32 * 1024)
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
     """Two complete nodes, and a third that is a log server and nothing else."""
-    clean_environment()
     started = [NodeProcess(tmp_path, f"node-{number}") for number in (1, 2, 3)]
     started[2].roles = ["log-server"]
     for node in started:

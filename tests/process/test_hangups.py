@@ -19,7 +19,6 @@ from restate_node.node.reloading.hangups import APART_S_MAX
 from tests.access.guarded_node import logged, wait_for_line
 from tests.process.node_processes import (
     NodeProcess,
-    clean_environment,
     end,
     eventually,
     guarded,
@@ -40,7 +39,6 @@ TAKES_THE_TERMINAL = (
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
-    clean_environment()
     node = NodeProcess(tmp_path, "n1", ["default-num-partitions = 1"])
     yield node
     end([node])

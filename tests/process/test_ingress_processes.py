@@ -15,7 +15,7 @@ import pytest
 
 from restate_node.runtime.real.http.request_count import BUSY_REQUESTS
 from tests.process.counting_load import CountingLoad
-from tests.process.node_processes import HOST, NodeProcess, clean_environment, end, eventually, http
+from tests.process.node_processes import HOST, NodeProcess, end, eventually, http
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 from tests.runtime.authority import Authority
 
@@ -31,7 +31,6 @@ ADMITTED = 'restate_ingress_requests_total{.*status="admitted"'
 
 @pytest.fixture
 def node(tmp_path):
-    clean_environment()
     node = NodeProcess(tmp_path, "n1", ["default-num-partitions = 1"])
     yield node
     end([node])
@@ -152,7 +151,6 @@ def test_twenty_kills_lose_and_repeat_nothing(tmp_path) -> None:
     """Goal: any process may die. Method: kill main and ingress processes of three nodes in turn,
     while clients count. With `-s` it prints how long they waited.
     """
-    clean_environment()
     nodes = trio(tmp_path)
     load = CountingLoad(nodes, clients=12)
     try:

@@ -20,7 +20,6 @@ from tests.process.counting_load import CountingLoad
 from tests.process.node_processes import (
     HOST,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
     http,
@@ -35,7 +34,6 @@ KEYS = ("default-num-partitions = 4", "use-random-ports = true")
 
 @pytest.fixture
 def node(tmp_path):
-    clean_environment()
     node = NodeProcess(tmp_path, "n1", [*KEYS, "members = 2"])
     yield node
     end([node])
@@ -124,7 +122,6 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
 
 def test_mistakes_stop_the_start(tmp_path: Path) -> None:
     """Goal: one line that says what to change. Method: options, and a port in use."""
-    clean_environment()
     command = ["restate-node", "--base-dir", str(tmp_path), "--members"]
     assert "set only one" in run([*command, "2"], variables={"RESTATE_PROCESSES": "2"}).refused()
     assert "need the role" in run([*command, "auto", "--roles", "admin"]).refused()
@@ -237,7 +234,6 @@ def test_a_backup_is_restored_with_members(node: NodeProcess, tmp_path: Path) ->
 @pytest.mark.slow
 def test_a_cluster_loses_a_host_with_all_its_members(tmp_path: Path) -> None:
     """Goal: two copies survive it, `doctor` names it once, and its remedy retires the host."""
-    clean_environment()
     hosts = [NodeProcess(tmp_path, f"n{number}") for number in (1, 2, 3)]
     addresses = ", ".join(f'"{host.address}"' for host in hosts)
     for host in hosts:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, Outcome, clean_environment, end, eventually
+from tests.process.node_processes import NodeProcess, Outcome, end, eventually
 
 pytestmark = pytest.mark.process
 
@@ -36,7 +36,6 @@ def cluster_of(directory: Path) -> list[NodeProcess]:
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
     """Three members of the metadata cluster, one of which leads the partitions."""
-    clean_environment()
     nodes = cluster_of(tmp_path)
     try:
         for node in nodes[:3]:

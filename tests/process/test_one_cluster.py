@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment, end
+from tests.process.node_processes import NodeProcess, end
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import CLUSTER, trio
 
@@ -32,7 +32,6 @@ def test_three_equal_nodes_are_one_cluster(tmp_path: Path) -> None:
     """Goal: no node needs to be special. How: each has `auto-provision` and its own address first,
     and all start at once.
     """
-    clean_environment()
     nodes = trio(tmp_path)
     for node in nodes:
         others = [f'"{other.address}"' for other in nodes if other is not node]
@@ -59,7 +58,6 @@ def test_three_equal_nodes_are_one_cluster(tmp_path: Path) -> None:
 )
 def test_nodes_of_two_releases_are_one_cluster(tmp_path: Path, released: set[int]) -> None:
     """Goal: a cluster grows during an upgrade. How: new nodes, some of them of the last release."""
-    clean_environment()
     release = unpack_release(tmp_path / "release")
     nodes = trio(tmp_path)
     for index in released:

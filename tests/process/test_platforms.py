@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.runtime.real.host import open_files
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, run
+from tests.process.node_processes import NodeProcess, end, eventually, run
 
 pytestmark = pytest.mark.process
 
@@ -40,7 +40,6 @@ sys.exit(main())
 
 def test_snapshots_and_backups_without_the_calls_of_linux(tmp_path: Path) -> None:
     """Goal: both work on macOS. How: a node whose modules lack what they lack there."""
-    clean_environment()
     (tmp_path / "snapshots").mkdir()
     keys = [
         "default-num-partitions = 1",

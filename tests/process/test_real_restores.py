@@ -22,7 +22,6 @@ from restate_node.types.options.snapshots import SnapshotOptions
 from tests.process.counting_load import CountingLoad, post
 from tests.process.node_processes import (
     NodeProcess,
-    clean_environment,
     end,
     eventually,
     guarded,
@@ -42,7 +41,6 @@ LATER = "SELECT count(*) AS n FROM state WHERE key = 'later'"
 @pytest.fixture
 def nodes() -> Iterator[list[NodeProcess]]:
     """The nodes that a test adds end with it."""
-    clean_environment()
     started: list[NodeProcess] = []
     yield started
     end(started)

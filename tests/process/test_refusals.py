@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import socket
 from collections.abc import Iterator
@@ -11,24 +10,16 @@ from pathlib import Path
 
 import pytest
 
+from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
-    free_ports,
     run,
 )
 
 pytestmark = pytest.mark.process
-
-
-@pytest.fixture(autouse=True)
-def environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the user's RESTATE variables from the environment."""
-    for name in [name for name in os.environ if name.startswith("RESTATE")]:
-        monkeypatch.delenv(name)
 
 
 def refused(node: NodeProcess) -> str:
@@ -133,7 +124,6 @@ def test_a_data_directory_that_is_a_file(tmp_path: Path) -> None:
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """A node that was a member of a cluster and has stopped."""
-    clean_environment()
     keys = ['cluster-name = "mine"', "default-num-partitions = 1"]
     node = NodeProcess(tmp_path_factory.mktemp("stopped"), "owner", keys)
     try:

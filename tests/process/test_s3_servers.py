@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.types.options.snapshots import SnapshotOptions
-from tests.process.node_processes import NodeProcess, clean_environment, end
+from tests.process.node_processes import NodeProcess, end
 from tests.process.test_blob_files import check_values, start_and_fill
 from tests.runtime.contracts.s3_servers import BUCKET, PACKAGES, s3_server
 
@@ -24,7 +24,6 @@ def access(
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[SnapshotOptions]:
     """A server. Nodes and `restatectl --from` find it in the variables of AWS."""
-    clean_environment()
     with s3_server(request.param, tmp_path_factory.mktemp(request.param)) as access:
         for name in ("endpoint_url", "region", "access_key_id", "secret_access_key"):
             monkeypatch.setenv(f"AWS_{name.upper()}", getattr(access, f"aws_{name}"))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.counting_load import CountingLoad
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
+from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 from tests.runtime.authority import Authority
@@ -41,7 +41,6 @@ def test_a_cluster_is_secured_under_load(tmp_path: Path, monkeypatch: pytest.Mon
     """Goal: no call is lost on the way, beginning with the released version, and in the end
     strangers stay outside. How: each step on each node, with clients that count.
     """
-    clean_environment()
     authority = Authority(tmp_path)
     authority.sign("node")
     monkeypatch.setenv("RESTATE_CLUSTER_SECRET", SECRET)

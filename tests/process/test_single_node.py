@@ -10,15 +10,14 @@ from collections.abc import Iterator
 import pytest
 
 from restate_node.runtime.real.direct_io import supports_direct_io
+from tests.ports import free_ports
 from tests.process.node_processes import (
     COMMAND_WITHIN_S,
     HOST,
     STOPPED_WITHIN_S,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
-    free_ports,
     http,
     run,
 )
@@ -47,7 +46,6 @@ GARBAGE = {
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """One node for all tests of this file; none of them may hurt it."""
-    clean_environment()
     directory = tmp_path_factory.mktemp("single")
     started = NodeProcess(directory, "alone", [f"default-num-partitions = {PARTITIONS}"]).start()
     try:
@@ -250,7 +248,6 @@ def test_sigterm_is_an_orderly_end(tmp_path_factory: pytest.TempPathFactory) -> 
 
     How: write, stop, start again; what was applied is still there.
     """
-    clean_environment()
     directory = tmp_path_factory.mktemp("again")
     node = NodeProcess(directory, "again", ["default-num-partitions = 1"]).start().wait_ready()
     try:

@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment, end, http
+from tests.process.node_processes import NodeProcess, end, http
 
 pytestmark = [
     pytest.mark.process,
@@ -23,7 +23,6 @@ def test_queries_have_a_share_of_the_limit(tmp_path: Path) -> None:
     """Goal: a node and its queries fit into one container. Method: limit a node before it looks at
     its memory, send a query, and read the limit of the query's process.
     """
-    clean_environment()
     node = NodeProcess(tmp_path, "small", ["default-num-partitions = 2"]).start()
     try:
         resource.prlimit(node.running.pid, resource.RLIMIT_AS, (LIMIT_BYTES, LIMIT_BYTES))

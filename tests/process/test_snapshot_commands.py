@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually
+from tests.process.node_processes import NodeProcess, end, eventually
 
 pytestmark = pytest.mark.process
 
@@ -18,7 +18,6 @@ RETAINED = 2
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
     """One node with two partitions and a repository that keeps two snapshots of each."""
-    clean_environment()
     (tmp_path / "repository").mkdir()
     tables = (
         "[worker.snapshots]",

@@ -8,20 +8,13 @@ from pathlib import Path
 import pytest
 
 from restate_node import __version__
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, run
+from tests.process.node_processes import NodeProcess, end, eventually, run
 from tests.process.test_three_nodes import trio
 
 pytestmark = pytest.mark.process
 
 LINES_MAX = 15
 """Until a node serves."""
-
-
-@pytest.fixture(autouse=True)
-def environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the user's own settings from the environment."""
-    clean_environment()
-    monkeypatch.delenv("RUST_LOG", raising=False)
 
 
 def start(nodes: list[NodeProcess]) -> list[list[str]]:

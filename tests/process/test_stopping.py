@@ -21,13 +21,12 @@ from typing import Any
 import pytest
 import restate
 
+from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
-    free_ports,
     guarded,
     http,
 )
@@ -86,7 +85,6 @@ def test_open_calls_end_before_the_node(tmp_path: Path, processes: int) -> None:
     """Goal: a call gets its result; one that goes on gets its id, and the node ends in time.
     Method: two open calls at SIGTERM; one is released when the port has closed.
     """
-    clean_environment()
     keys = ["default-num-partitions = 1", f"processes = {processes}", 'shutdown-timeout = "3s"']
     node, names = NodeProcess(tmp_path, "n1", keys), (f"ends {processes}", f"lasts {processes}")
     try:
@@ -185,7 +183,6 @@ def test_a_rolling_restart_fails_no_call(tmp_path: Path, processes: int, balance
     """Goal: clients notice nothing. Method: they call without keys and without retries, while each
     of three nodes is restarted. Where nginx is installed, they also call through it.
     """
-    clean_environment()
     nodes, ended, statuses = trio(tmp_path), Event(), []
 
     def wait_for_calls() -> None:

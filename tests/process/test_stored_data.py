@@ -24,7 +24,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment, end, eventually, http
+from tests.process.node_processes import NodeProcess, end, eventually, http
 
 pytestmark = pytest.mark.process
 
@@ -46,7 +46,6 @@ def unpack(name: str, directory: Path) -> None:
 @contextmanager
 def started(name: str, tmp_path: Path, *keys: str, without: str = "") -> Iterator[NodeProcess]:
     """A node of this release on a copy of the directory."""
-    clean_environment()
     unpack(name, tmp_path)
     if without:
         shutil.rmtree(tmp_path / without)

@@ -14,7 +14,6 @@ import pytest
 from tests.process.node_processes import (
     STOPPED_WITHIN_S,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
     http,
@@ -39,7 +38,6 @@ LOST = (
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
     """Three ready nodes with every role; each partition has a leader and a follower."""
-    clean_environment()
     started = trio(tmp_path)
     try:
         for node in started:

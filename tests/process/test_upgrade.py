@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.counting_load import CountingLoad
-from tests.process.node_processes import clean_environment, end, eventually
+from tests.process.node_processes import end, eventually
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 
@@ -32,7 +32,6 @@ def test_a_cluster_is_upgraded_under_load(
     the released version, clients that count, each node stopped and started with the other version,
     all counts compared.
     """
-    clean_environment()
     release = unpack_release(tmp_path / "release", earlier)
     nodes = trio(tmp_path)
     load = CountingLoad(nodes, clients=6)

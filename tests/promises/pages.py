@@ -12,14 +12,12 @@ from __future__ import annotations
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from random import Random
 from typing import Final
 
 from tests.process.node_processes import HOST, eventually
@@ -162,20 +160,3 @@ def perform(shell: Shell, paste: Paste) -> str:
         message = f"{paste.commands}\nprints\n{printed}\ninstead of\n{paste.shown}"
         raise AssertionError(message) from None
     return printed
-
-
-def free_base(rng: Random, distance: int, count: int) -> int:
-    """A port after which `count` ports, so far from each other, are free right now."""
-    while True:
-        base = rng.randrange(20_000, 30_000)
-        if all(_is_free(base + distance * number) for number in range(1, count + 1)):
-            return base
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind((HOST, port))
-        except OSError:
-            return False
-        return True

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from random import Random
 
 import pytest
 
-from tests.process.node_processes import clean_environment
-from tests.promises.pages import clone, free_base, pastes, perform, section, with_ports
+from tests.ports import free_ports
+from tests.promises.pages import clone, pastes, perform, section, with_ports
 from tests.promises.test_readme_first_service import FEW_PARTITIONS, OWN, first_service
 from tests.tidy.sources import ROOT
 
@@ -17,9 +16,8 @@ from tests.tidy.sources import ROOT
 @pytest.mark.slow
 def test_a_first_restore(tmp_path: Path) -> None:
     """Goal: what readers paste works. How: paste it after the start of the README."""
-    clean_environment()
     walk = section((ROOT / "docs" / "backup.md").read_text("utf-8"), "A first restore")
-    ports = {shown: free_base(Random(), 1, 1) + 1 for shown in OWN}
+    ports = {shown: free_ports(1)[0] for shown in OWN}
     with clone(tmp_path, FEW_PARTITIONS) as shell:
         for paste in (
             *pastes(with_ports(first_service(), ports))[:2],

@@ -15,13 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.ports import free_ports
 from tests.process.node_processes import (
     HOST,
     NodeProcess,
-    clean_environment,
     end,
     eventually,
-    free_ports,
     guarded,
     http,
 )
@@ -34,7 +33,6 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 @pytest.fixture
 def clusters(tmp_path: Path) -> Iterator[list[OperatedCluster]]:
     """Two clusters of one node and one partition, not started."""
-    clean_environment()
     made = [
         OperatedCluster(tmp_path / name, partitions=1, replication=1, name=name)
         for name in ("ours", "theirs")

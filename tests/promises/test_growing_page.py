@@ -5,18 +5,17 @@ would.
 from __future__ import annotations
 
 from pathlib import Path
-from random import Random
 from types import SimpleNamespace
 
 import pytest
 
+from tests.ports import free_ports
 from tests.process.counting_load import CountingLoad
-from tests.process.node_processes import HOST, clean_environment, eventually
+from tests.process.node_processes import HOST, eventually
 from tests.promises.pages import (
     Paste,
     Shell,
     clone,
-    free_base,
     pastes,
     perform,
     section,
@@ -49,7 +48,7 @@ def walk_on_free_ports() -> tuple[list[Paste], dict[int, int]]:
     """The blocks of both sections, and the free port for each base port of the page."""
     page = (ROOT / "docs" / "cluster.md").read_text("utf-8")
     walk = section(page, "Growing a cluster") + section(page, "Shrinking a cluster")
-    first = free_base(Random(), 1, len(BASES) * NODES)
+    first = free_ports(len(BASES) * NODES + 1)[0]
     free = {base: first + index * NODES for index, base in enumerate(BASES)}
     ports = {str(base + n): free[base] + n for base in BASES for n in range(NODES + 1)}
     return pastes(with_ports(walk, ports)), free
@@ -66,7 +65,6 @@ def test_growing_and_shrinking(tmp_path: Path) -> None:
     block in one shell, and compare the output. Clients call all nodes meanwhile, and the first node
     has trimmed its logs before the others start.
     """
-    clean_environment()
     (first, *others), free = walk_on_free_ports()
     nodes = [
         SimpleNamespace(

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node_processes import clean_environment
 from tests.promises.pages import section, terminal
 from tests.promises.test_readme_first_service import FEW_PARTITIONS, walk
 from tests.tidy.sources import ROOT
@@ -25,7 +24,6 @@ def run(*command: str | Path) -> None:
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A clone of this repository, with a source distribution and a wheel in `dist`."""
-    clean_environment()
     made, tools = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("tools")
     run("git", "clone", "--quiet", ROOT, made)
     run(sys.executable, "-m", "venv", tools)

@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment, eventually
+from tests.process.node_processes import NodeProcess, eventually
 from tests.tidy.sources import ROOT
 
 SCRIPT = re.compile(r"```python\n# copy_state\.py\n(.*?)```", re.DOTALL)
@@ -23,7 +23,6 @@ STATE = {"k1": b"1", "ü/x": bytes(range(256))}
 def test_state_is_copied(tmp_path: Path) -> None:
     """Goal: users take the state of their objects along. How: run the page's script between two
     single nodes; both servers answer queries and take state in the same form as Restate's."""
-    clean_environment()
     old, new = (
         NodeProcess(tmp_path / name, name, ("default-num-partitions = 2",)) for name in ("a", "b")
     )

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.process.node_processes import clean_environment, eventually
+from tests.process.node_processes import eventually
 from tests.promises.operations_cluster import OperatedCluster
 from tests.promises.page_tables import members
 
@@ -26,7 +26,6 @@ NO_NODESETS = "Safety-check failed: lost the ability to generate nodesets"
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OperatedCluster]:
     """Three nodes; each scenario leaves all log servers in read-write."""
-    clean_environment()
     cluster = OperatedCluster(tmp_path_factory.mktemp("states"))
     try:
         yield cluster.start(3)

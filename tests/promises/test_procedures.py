@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node_processes import PROGRAMS, clean_environment
+from tests.process.node_processes import PROGRAMS
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -36,7 +36,6 @@ COMMANDS = {
 def test_procedure(name: str) -> None:
     """Goal: the procedure on the page solves the problem. How: run the script, which checks each
     step. It must finish, and it must use the page's commands."""
-    clean_environment()
     path = f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"
     with subprocess.Popen(
         ["bash", str(PROCEDURES / f"{name}.sh")],

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from random import Random
 
 import pytest
 
-from tests.process.node_processes import clean_environment
+from tests.ports import free_ports
 from tests.promises.pages import (
     Paste,
     Shell,
     clone,
-    free_base,
     pastes,
     perform,
     section,
@@ -50,7 +48,6 @@ def test_a_node_is_killed_in_mid_handler(tmp_path: Path) -> None:
     """Goal: the first commands that users paste work, and the crash that the text promises
     happens. How: paste them in a directory that has this environment.
     """
-    clean_environment()
     with clone(tmp_path, FEW_PARTITIONS) as shell:
         walk(shell)
 
@@ -59,7 +56,7 @@ def walk(shell: Shell) -> dict[str, int]:
     """Paste every block, on free ports; compare the output with the page and the node's generation
     with the one before the crash. Returns the ports, by those of the page.
     """
-    ports = {shown: free_base(Random(), 1, 1) + 1 for shown in OWN}
+    ports = {shown: free_ports(1)[0] for shown in OWN}
     *before, crash, after = pastes(with_ports(first_service(), ports))
     assert "kill -9" in crash.commands
     nodes = Paste(after.commands.splitlines()[-1])

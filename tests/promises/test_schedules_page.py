@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from random import Random
 
 import pytest
 
-from tests.process.node_processes import clean_environment
-from tests.promises.pages import Shell, clone, free_base, pastes, perform, with_ports
+from tests.ports import free_ports
+from tests.promises.pages import Shell, clone, pastes, perform, with_ports
 from tests.promises.test_readme_first_service import FEW_PARTITIONS, OWN, first_service
 from tests.testing.test_testing_page import ALONE, FILE, run
 from tests.tidy.sources import ROOT
@@ -24,8 +23,7 @@ Started = tuple[Shell, dict[str, int]]
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
     """The node and the service of the README, and their ports."""
-    clean_environment()
-    ports = {shown: free_base(Random(), 1, 1) + 1 for shown in OWN}
+    ports = {shown: free_ports(1)[0] for shown in OWN}
     with clone(tmp_path_factory.mktemp("schedules"), FEW_PARTITIONS) as shell:
         for paste in pastes(with_ports(first_service(), ports))[:2]:
             perform(shell, paste)

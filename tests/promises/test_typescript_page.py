@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from importlib.util import find_spec
 from pathlib import Path
-from random import Random
 
 import pytest
 
-from tests.process.node_processes import NodeProcess, clean_environment
-from tests.promises.pages import clone, free_base, pastes, perform, section, with_ports
+from tests.ports import free_ports
+from tests.process.node_processes import NodeProcess
+from tests.promises.pages import clone, pastes, perform, section, with_ports
 from tests.tidy.sources import ROOT
 
 
@@ -32,9 +32,8 @@ def node_js(directory: Path) -> str:
 def test_a_typescript_service(tmp_path: Path) -> None:
     """Goal: users of TypeScript get their first answer, too. How: paste the section beside a
     running node; npm installs the SDK."""
-    clean_environment()
     node = NodeProcess(tmp_path, "node-1", ("default-num-partitions = 4",))
-    own = free_base(Random(), 1, 1) + 1
+    (own,) = free_ports(1)
     ports = {"9070": node.admin_port, "8080": node.ingress_port, "9081": own}
     page = (ROOT / "docs" / "services.md").read_text("utf-8")
     node.start().wait_ready()

@@ -19,13 +19,13 @@ from restate_node.ctl.client.address import parse_address, parse_addresses
 from restate_node.ctl.client.connection import NOT_PROVISIONED, CallsFailed, Cluster
 from restate_node.ctl.client.link import NOT_A_NODE, Timeouts
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
-from restate_node.runtime.real.sockets.front_address import free_port
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.nodes import Role
 from restate_node.wire.pb import common_pb2
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, GetResponse
 from restate_node.wire.pb.methods import MetadataProxySvc, NodeCtlSvc
 from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log
+from tests.ports import free_ports
 from tests.waiting import until
 
 QUICK = Timeouts(connect_ms=150, request_ms=2_000)
@@ -34,7 +34,7 @@ PATIENT = Timeouts(connect_ms=30_000)
 
 def dead_address() -> str:
     """An address that refuses connections."""
-    return f"http://127.0.0.1:{free_port('127.0.0.1')}/"
+    return f"http://127.0.0.1:{free_ports(1)[0]}/"
 
 
 def cluster(*addresses: str, single: bool = False, timeouts: Timeouts = QUICK) -> Cluster:

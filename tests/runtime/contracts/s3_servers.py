@@ -24,7 +24,8 @@ from botocore.exceptions import ClientError
 from restate_node.runtime.ports import ObjectStoreError, Unconditional
 from restate_node.runtime.real.objects.s3 import S3Objects
 from restate_node.types.options.snapshots import SnapshotOptions
-from tests.process.node_processes import HOST, eventually, free_ports, guarded, http
+from tests.ports import free_ports
+from tests.process.node_processes import HOST, eventually, guarded, http
 from tests.runtime.contracts.s3_service import OPTIONS, create_bucket
 
 PACKAGES = {"minio": "minio-server", "weed": "seaweedfs"}

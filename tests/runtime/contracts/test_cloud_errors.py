@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from restate_node.runtime.ports import ObjectStoreDenied, ObjectStoreUnavailable
-from tests.process.node_processes import HOST, free_ports
+from tests.ports import free_ports
+from tests.process.node_processes import HOST
 from tests.runtime.contracts.conftest import cloud_bucket
 
 
