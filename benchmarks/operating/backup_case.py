@@ -105,7 +105,7 @@ async def _measure_calls(directory: Path, plan: TransferPlan) -> tuple[CallCosts
         await backed_up.logged(FULL_TAKEN)
         window_s = UPLOAD_INTERVAL_S * max(1, round(plan.window_s / UPLOAD_INTERVAL_S))
         clusters = (without, backed_up)
-        await _call_by_turns(clusters, window_s)  # The nodes start their other processes meanwhile.
+        await _call_by_turns(clusters, window_s)  # The rates of calls settle meanwhile.
         costs = [CallCosts(*await _call_by_turns(clusters, window_s)) for _ in range(plan.rounds)]
         listing = await backed_up.ctl("backup", "list")
     if not listing or listing["problems"] or listing["gaps"]:

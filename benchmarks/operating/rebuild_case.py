@@ -87,7 +87,7 @@ class _Rebuilds:
         idle = await self._rebuild(*await self._replicas())
         leader, follower = await self._replicas()
         async with self._load(leader):
-            await asyncio.sleep(window_s)  # The node starts its ingress process meanwhile.
+            await asyncio.sleep(window_s)  # The rate of calls settles meanwhile.
             calls, began = self._calls, perf_counter()
             await asyncio.sleep(window_s)
             alone_per_s = (self._calls - calls) / (perf_counter() - began)

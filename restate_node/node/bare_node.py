@@ -12,9 +12,9 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient, MetadataRejected
 from restate_node.cluster.metadata_sync import MetadataSync
 from restate_node.cluster.store_generations import StoreGenerations
+from restate_node.fabric.fabric import Fabric
 from restate_node.node import boot
 from restate_node.node.disk_watch import DiskWatch
-from restate_node.node.fabric_setup import open_fabric
 from restate_node.node.marker import read_marker
 from restate_node.node.ports import Ports
 from restate_node.node.reloading.live_settings import LiveSettings
@@ -28,6 +28,7 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster_secret import secret_of
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -64,7 +65,11 @@ class BareNode:
         self.record_limit = RecordLimit(
             options.bifrost.record_size_limit_bytes, self.cluster_format
         )
-        self.fabric = open_fabric(options, ports.transport, self.cache, self.tasks, ports.stream())
+        networking, secret = options.networking, secret_of(options)
+        opening_s = max(networking.connect_timeout_ms, networking.handshake_timeout_ms) / 1000
+        self.fabric = Fabric(
+            ports.transport, self.cache, self.tasks, ports.stream(), secret, opening_s
+        )
         self.client = MetadataClient(
             self.fabric,
             self.cache,

@@ -14,7 +14,6 @@ import structlog
 
 from restate_node.node.bare_node import BareNode
 from restate_node.node.diagnosing.doctor import Doctor
-from restate_node.node.ingress.parts import IngressParts
 from restate_node.node.members.supervisor import MemberSupervisor
 from restate_node.node.ports import Ports
 from restate_node.node.restoring import Restorer
@@ -22,7 +21,6 @@ from restate_node.node.running_node import (
     RunningNode,
 )
 from restate_node.node.start import boot
-from restate_node.node.start_roles import ingress_parts_of
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
@@ -73,20 +71,10 @@ class Node(BareNode):
         """The clock of the cluster. While this node starts, its own clock."""
         return self.ports.clock if self.running is None else self.running.membership.clock
 
-    def ingress_parts(self) -> IngressParts:
-        """What an ingress in the main process needs."""
-        return ingress_parts_of(
-            self, self.parts.calls, self.parts.contact, self.parts.disk, self.clock
-        )
-
     async def synchronize(self) -> None:
-        """Give the ingress processes the newest metadata, and take their newest metrics. Give it to
-        further members, too.
-        """
+        """Give the newest services and settings to the further members of the host."""
         if self.members is not None:
             await self.members.synchronize()
-        if self.running is not None and self.running.supervisor is not None:
-            await self.running.supervisor.synchronize()
 
     async def _boot(self) -> None:
         self.running = await boot(self, self.restorer)

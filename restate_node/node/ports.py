@@ -9,7 +9,7 @@ from random import Random
 from restate_node.roles.worker.store_jobs import processes_for
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, ObjectStore, OpenObjects, Transport
-from restate_node.runtime.processes import Coprocess, Processes
+from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tracing import Tracer
 
@@ -32,16 +32,12 @@ class Ports:
     meters: Meters = field(default_factory=Meters)
     tracer: Tracer | None = None
     """None when no endpoint is configured."""
-    processes: Processes | None = None
-    """Starts ingress processes. None: the node has one process."""
     start_query_process: Callable[[], Coprocess] | None = None
     """None: this machine cannot run the SQL engine."""
     start_job_process: Callable[[], Coprocess] | None = None
     """None: no other process can read this disk."""
     open_backup: OpenObjects | None = None
     """None: this machine reaches no backups."""
-    members: Processes | None = None
-    """Starts further members: its first child is member 2. None: the host has one member."""
     cores: int = 1
     """How many the node may use."""
 

@@ -30,7 +30,6 @@ from restate_node.cluster.metadata_sync import Superseded
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.diagnosing.details import read_details
-from restate_node.node.ingress.program import ChildSettings
 from restate_node.node.job_child import start_job_process
 from restate_node.node.marker import MarkerError
 from restate_node.node.members.first import member_processes, plan_host, supervise, why_not_started
@@ -52,10 +51,7 @@ from restate_node.node.serving.metrics import keep_sampling
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
-from restate_node.node.stop_times import StopTimes
-from restate_node.protocol.member_plan import MemberPlan
 from restate_node.protocol.memory_shares import MemoryShares
-from restate_node.protocol.process_plan import ProcessPlan, plan_processes
 from restate_node.roles.admin.sql.engine import has_sql_packages
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
@@ -64,7 +60,6 @@ from restate_node.roles.metadata_server.member import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, OpenObjects, StoreError
-from restate_node.runtime.processes import Processes
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.control_plane.application import GRPC_MODULE
 from restate_node.runtime.real.control_plane.handlers import PageHandler
@@ -103,7 +98,6 @@ EXIT_FAILED: Final = 1
 LOOK_S: Final = 0.25
 LOOKS_MAX: Final = 240
 """One minute. Other log lines report partitions that need more time."""
-CLIENT_PORTS: Final = (("admin", admin_server), ("ingress", main_ingress_server))
 EXPECTED: Final = (
     BootError,
     CannotStart,
@@ -140,8 +134,7 @@ async def run_process(
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
     members = plan_host(options)
     options = replace(options, members=members.wanted)
-    plan = _plan(options, members)
-    prepare_process(plan.main_bytes)
+    prepare_process(members.first_bytes)
     addresses = _addresses(options)
     for name, address in addresses.items():
         _check_free(name, address)
@@ -151,12 +144,9 @@ async def run_process(
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         further = member_processes(options, data_plane, members)
-        ingress = _processes(options, data_plane, plan)
-        node = build_node(options, data_plane, plan.main_bytes, ingress, further)
+        node = build_node(options, data_plane, members.first_bytes)
     except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
-    if ingress is not None:
-        node.live.follow(partial(_pass_to_next_children, ingress))
     if further is not None:
         structlog.contextvars.bind_contextvars(member=1)
         node.members = supervise(node, further, members)
@@ -165,7 +155,7 @@ async def run_process(
     reached = _Milestones(_keep_reloading(node, file, ends_with_terminal))
     report_readiness(ServiceManager(os.environ), node.tasks, reached.listening)
     watchdog = watch_process(
-        node.tasks, node.ports.meters, node.live, security, plan.main_bytes, reached.serving
+        node.tasks, node.ports.meters, node.live, security, members.first_bytes, reached.serving
     )
     security.warn_if_open(node.live)
     node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
@@ -174,26 +164,14 @@ async def run_process(
         await serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
         _stop_on_signals(node)
         keep_diagnosing(node, security, addresses, watchdog)
-        opening = _serve_clients(node, addresses, sockets, security, reached)
+        opening = _serve_clients(node, addresses, sockets, security, reached, further)
         node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
         cause = await node.run()
     watchdog.stop()
     return exit_code(cause, options.log_format)
 
 
-def _plan(options: NodeOptions, members: MemberPlan) -> ProcessPlan:
-    if sys.platform == "linux" and Role.HTTP_INGRESS in options.roles and not members.further:
-        return plan_processes(options.processes, usable_cores(), members.first_bytes)
-    return plan_processes(1, 1, members.first_bytes)
-
-
-def build_node(
-    options: NodeOptions,
-    data_plane: DataPlane,
-    memory_bytes: int,
-    ingress: Processes | None = None,
-    members: Processes | None = None,
-) -> Node:
+def build_node(options: NodeOptions, data_plane: DataPlane, memory_bytes: int) -> Node:
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
     shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
@@ -210,45 +188,25 @@ def build_node(
     calls_services = Role.WORKER in options.roles or Role.ADMIN in options.roles
     services = open_services(options, RealClock(), meters) if calls_services else None
     ports = Ports(
-        RealClock(),
-        data_plane,
-        disk,
-        rng,
-        objects,
-        services,
-        memory_bytes,
-        meters,
-        open_tracer(options),
-        ingress,
-        partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES),
-        partial(start_job_process, directory),
-        _backups(options, random.Random(rng.getrandbits(64))),
-        members,
-        usable_cores(),
+        clock=RealClock(),
+        transport=data_plane,
+        disk=disk,
+        rng=rng,
+        objects=objects,
+        services=services,
+        memory_bytes=memory_bytes,
+        meters=meters,
+        tracer=open_tracer(options),
+        start_query_process=partial(RealCoprocess, QUERY_PROGRAM, QUERY_VARIABLES),
+        start_job_process=partial(start_job_process, directory),
+        open_backup=_backups(options, random.Random(rng.getrandbits(64))),
+        cores=usable_cores(),
     )
     node = Node(options, ports, str(directory))
     if services is not None:
         node.live.follow(services.follow)
         services.borrow_from(node.memory)
     return node
-
-
-def _processes(
-    options: NodeOptions, data_plane: DataPlane, plan: ProcessPlan
-) -> RealProcesses | None:
-    if not plan.ingress_count:
-        return None
-    settings = ChildSettings(options, plan.ingress_bytes)
-    stop_s = StopTimes.of(options).processes_s
-    return RealProcesses(
-        "restate_node.node.ingress", settings, plan.ingress_count, data_plane, stop_s
-    )
-
-
-def _pass_to_next_children(ingress: RealProcesses, options: NodeOptions) -> None:
-    """The certificates that the options of the start name may be gone when a child starts."""
-    assert isinstance(ingress.settings, ChildSettings)
-    ingress.settings = replace(ingress.settings, options=options)
 
 
 def _objects(options: NodeOptions, rng: random.Random) -> ObjectStore | None:
@@ -325,6 +283,7 @@ async def _serve_clients(
     sockets: Mapping[str, Path],
     security: PortSecurity,
     reached: _Milestones,
+    further: RealProcesses | None,
 ) -> None:
     """Open the ports for clients when the node is ready: earlier, they could only reject requests.
     Log that the node is ready when they listen.
@@ -335,7 +294,8 @@ async def _serve_clients(
         await node.members.start(node.parts)
     await reached.has_keys.wait()
     servers: list[HttpServer] = []
-    for name, build in CLIENT_PORTS:
+    builders = {"admin": admin_server, "ingress": partial(main_ingress_server, further=further)}
+    for name, build in builders.items():
         if name in addresses:
             server = build(node, addresses[name], sockets.get(name), security.clients_port(name))
             node.tasks.spawn(TaskKind.INGRESS, f"{name} port", server.run())

@@ -1,4 +1,4 @@
-"""The setup that the main process of a node and its ingress processes have in common."""
+"""The setup that the processes of all members have in common."""
 
 from __future__ import annotations
 

@@ -14,7 +14,6 @@ from restate_node.cluster.contact import Contact
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node.disk_monitor import DiskMonitor
-from restate_node.node.ingress.supervisor import IngressSupervisor
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService
@@ -80,5 +79,3 @@ class RunningNode:
     log_server: LogServerParts | None
     worker: WorkerParts | None
     admin: AdminParts | None
-    supervisor: IngressSupervisor | None
-    """None if the main process serves all clients."""

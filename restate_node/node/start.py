@@ -1,7 +1,7 @@
 """Starts the parts of a node in order, and returns them as a `RunningNode`.
 
     [metadata server] ─▶ provision, restore? ─▶ join ─▶ sync ─▶ membership ─▶ [log server] ─▶ log
-                      ─▶ [worker] ─▶ [admin] ─▶ [ingress processes]
+                      ─▶ [worker] ─▶ [admin]
 
 The roles of the node decide which parts in brackets exist; `node.start_roles` starts those. A stop
 can cancel the start at any `await`. So a part that needs more than the end of its tasks adds itself
@@ -72,7 +72,6 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
         log_server=opened and start_roles.with_repairs(node, membership, log, opened),
         worker=start_roles.start_worker(node, me, membership, calls, log, opened, disk),
         admin=start_roles.start_admin(node, me, membership, log),
-        supervisor=start_roles.start_supervisor(node, membership, calls, contact, disk),
     )
     _watch_disk(node, me, running)
     own = OwnRows(me, lambda: node.live.options, log.bifrost, opened and opened.server)

@@ -13,15 +13,12 @@ import structlog
 
 from restate_node.bifrost.failover import alive_in
 from restate_node.bifrost.server_repair import ServerRepair
-from restate_node.cluster.contact import Contact
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.fabric.router import Reply
 from restate_node.node.bare_node import BareNode
 from restate_node.node.disk_monitor import DiskMonitor
 from restate_node.node.generations import record_generation
-from restate_node.node.ingress.parts import IngressParts
-from restate_node.node.ingress.supervisor import IngressSupervisor
 from restate_node.node.running_node import (
     AdminParts,
     LogParts,
@@ -346,41 +343,3 @@ def start_admin(
     controller.start(node.tasks)
     retirements = RetirementService(node.cache, node.client, log.bifrost, node.fabric, membership)
     return AdminParts(controller, cluster_ctrl, sources, query_service, retirements)
-
-
-# ------------------------------------------------------------ ingress
-
-
-def start_supervisor(
-    node: BareNode,
-    membership: Membership,
-    calls: PartitionCalls,
-    contact: Contact,
-    disk: DiskMonitor,
-) -> IngressSupervisor | None:
-    """Without a configured number, the processes start when the ingress first needs them."""
-    if node.ports.processes is None:
-        return None
-    parts = ingress_parts_of(node, calls, contact, disk, membership.clock)
-    supervisor = IngressSupervisor(node.ports.processes, parts, membership, node.fabric, node.tasks)
-    if node.options.processes is not None:
-        supervisor.start()
-    return supervisor
-
-
-def ingress_parts_of(
-    node: BareNode, calls: PartitionCalls, contact: Contact, disk: DiskMonitor, clock: Clock
-) -> IngressParts:
-    """What an ingress in the main process needs."""
-    return IngressParts(
-        live=node.live,
-        cache=node.cache,
-        calls=calls,
-        clock=clock,
-        rng=node.ports.stream(),
-        memory=node.memory,
-        no_room=node.disk_watch.no_room,
-        cut_off=lambda: contact.cut_off() or disk.failure(),
-        meters=node.ports.meters,
-        tracer=node.ports.tracer,
-    )

@@ -1,10 +1,10 @@
-"""Child processes, as seen by the main process of a node.
+"""The child processes of a node.
 
-    ChildProcess    a part of the node: parent and child reach each other through their `Transport`
+    ChildProcess    a further member: parent and child reach each other through their `Transport`
     Coprocess       a program that computes for its parent, and has only a stream of bytes to it
 
-Each has two implementations that pass one contract suite, in `runtime.real.processes` and
-`runtime.simulated.processes`.
+`runtime.real.processes` implements both, and `runtime.simulated.processes` the second. In the
+simulator, each member is a machine of its own.
 
 Invariant: no child outlives its parent, however the parent ends.
 """
@@ -30,21 +30,6 @@ class ChildProcess(Protocol):
 
     def kill(self) -> None:
         """End the process at once. Idempotent."""
-        ...
-
-
-class Processes(Protocol):
-    """Starts the children of one node. All of them run the same program."""
-
-    @property
-    def count(self) -> int:
-        """How many may run at a time. Their numbers begin with 1."""
-        ...
-
-    def start(self, number: int, seed: int) -> ChildProcess:
-        """Start a child, after its predecessor with this number has ended. All its random numbers
-        come from `seed`. Raises OSError.
-        """
         ...
 
 

@@ -48,7 +48,7 @@ class TaskKind(Enum):
 
     BOOT = (-1, OnFailure.SHUT_DOWN)
     INGRESS = (0, OnFailure.SHUT_DOWN)
-    """The ports for clients, also that of the admin API, and the ingress processes."""
+    """The ports for clients, also that of the admin API."""
     ADMIN = (1, OnFailure.SHUT_DOWN)
     PARTITION_PROCESSOR = (2, OnFailure.REPORT)
     WORKER = (3, OnFailure.SHUT_DOWN)

@@ -33,9 +33,4 @@ def with_members(options: WorldOptions, rng: Random) -> WorldOptions:
         for host in options.hosts
         for index in range(hosts.count(host))
     }
-    return replace(
-        options,
-        hosts=(*options.hosts, *members),
-        members=members,
-        scenario=replace(scenario, processes=1),
-    )
+    return replace(options, hosts=(*options.hosts, *members), members=members)

@@ -67,7 +67,6 @@ from restate_node.sim.probes.invocations import JournalProbe
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
     MANY_PARTITIONS_PROBABILITY,
-    PROCESSES,
     Losses,
     Scenario,
     choose,
@@ -85,7 +84,7 @@ from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
 from restate_node.sim.workloads.registration import ADDRESSES
 from restate_node.sim.workloads.workload import Stage
-from restate_node.sim.world import CLOCK_SKEW_MS_MAX, IngressLife, NodeLife, World, WorldOptions
+from restate_node.sim.world import CLOCK_SKEW_MS_MAX, NodeLife, World, WorldOptions
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.choices import DurabilityMode
@@ -151,11 +150,10 @@ class SimulatedRun:
         self._schedules: schedules.ScheduleLoad | None = None
         self._topic = ingestion.Topic("topic")
         self._clients: list[asyncio.Task[None]] = []
-        self._ingresses: list[IngressLife] = []
         setting = options.world or _setting(loop.streams)
         self.scenario = setting.scenario
         self.faults = plan_all(loop.streams, setting.hosts, options.budget, setting.scenario)
-        self.world = World(loop, setting, self.recorder, self.found, self._serve, self._call)
+        self.world = World(loop, setting, self.recorder, self.found, self._serve)
         self.stage.load = setting.scenario.load
         self.services = ServicePark(self.world.services, self._handlers().service(), ADDRESSES)
         self.ambush = Ambush(
@@ -185,10 +183,6 @@ class SimulatedRun:
                 self._spawn(life, client(life, self.stage), client.__module__)
             if self.stage.load is not None and self.scenario.has_schedules:
                 self._spawn(life, self._schedule_load().run(life, self.stage), "schedules")
-
-    def _call(self, life: IngressLife) -> None:
-        """Start the clients of an ingress that became ready. They die with its process."""
-        self._ingresses.append(life)
         if self.stage.load is not None:
             self._spawn(life, invocations.run(life, self.stage), "caller")
             if self.scenario.has_ingestion:
@@ -374,8 +368,8 @@ class SimulatedRun:
         """In some runs: one link is cut, nothing else is wrong, and clients call at both ends."""
         hosts = [] if self._is_beyond else [life.host for life in self.world.lives]
         for cut in plan_cut_alone(self.loop.streams.stream("cut"), hosts, beside_cut.CUT_SECONDS):
-            for life in self._ingresses:
-                if life.incarnation.alive and life.host in cut.hosts:
+            for life in self.world.lives:
+                if life.host in cut.hosts:
                     self._spawn(life, beside_cut.run(life), "caller beside a cut")
             await carry_out([cut], self.world, self.recorder)
 
@@ -455,7 +449,6 @@ def _suspects(membership: Membership) -> bool:
 
 def _scenario(streams: Streams) -> Scenario:
     scenario = choose(streams.stream("scenario"))
-    scenario = replace(scenario, processes=streams.stream("processes").choice(PROCESSES))
     if streams.stream("size").random() < MANY_PARTITIONS_PROBABILITY:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
     if streams.stream("schedules").random() < schedules.PROBABILITY:

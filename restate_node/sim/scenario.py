@@ -96,8 +96,6 @@ class Scenario:
     has_operator: bool = False
     partitions: int = 2
     hosts: int = 3
-    processes: int = 1
-    """On each host. With more than one, clients call through the ingress processes."""
     load: Load | None = None
     """Invocations that run; None: the cluster is used for its logs and state only."""
     has_schedules: bool = False
@@ -119,7 +117,6 @@ _MODES: Final = (
     DurabilityMode.SNAPSHOT_AND_REPLICA_SET,
     DurabilityMode.NONE,
 )
-PROCESSES: Final = (1, 2, 2, 2, 2, 3)
 BEYOND_PROBABILITY: Final = 0.05
 GROWTH_PROBABILITY: Final = 0.12
 DAMAGE_PROBABILITY: Final = 0.25

@@ -4,7 +4,6 @@
       ├ SimNetwork                         one per run
       └ host n1, n2, n3 ── SimMedium       outlives its processes
            └ life n1#1, n1#2, … ── Node    one at a time
-                └ n1#1.1, n1#1.2, …        its ingress processes, if the scenario has any
 
 The world acts as process manager: it starts processes, and starts them again soon after they ended.
 It is a finding if a node ends without an order or a fault that explains it, or if it logs an ERROR.
@@ -19,26 +18,21 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field, replace
-from functools import partial
 from random import Random
 from typing import Concatenate, Final, ParamSpec
 
 from restate_node.bifrost.log import Bifrost
 from restate_node.node.config.resolution import resolve
-from restate_node.node.ingress.child import ChildPorts, IngressProcess
-from restate_node.node.ingress.parts import IngressParts
 from restate_node.node.members.setup import as_member
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.roles.log_server import log_store
-from restate_node.runtime.ports import Transport
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death, Incarnation, Life, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork, authority
 from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
-from restate_node.runtime.simulated.processes import SimProcesses
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.sim.formation import SHARED_NAME, Formation, name_service, plain
 from restate_node.sim.history.events import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
@@ -51,7 +45,6 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.worker import WorkerOptions
 
 RESTART_SECONDS: Final = 0.5
-CHILD_START_SECONDS: Final = 0.2
 CLOCK_SKEW_MS_MAX: Final = 200
 CHECK_INTERVAL_MS: Final = 6_000
 """Nodes scrub their stores and compare their replicas several times in a run."""
@@ -123,13 +116,6 @@ class NodeLife:
         self.recorder.add(kind(self.recorder.now(), self.name, *fields, **named))
 
 
-@dataclass(frozen=True, slots=True)
-class IngressLife(NodeLife):
-    """One life of a process that serves clients: an ingress process, or the only one of a node."""
-
-    ingress: IngressParts
-
-
 @dataclass(slots=True)
 class Host:
     """A machine."""
@@ -151,7 +137,6 @@ class Host:
     incarnation: Incarnation | None = None
     node: Node | None = None
     """The node of that incarnation, ready or not."""
-    processes: SimProcesses | None = None
 
 
 OnLife = Callable[[NodeLife], None]
@@ -167,7 +152,6 @@ class World:
     recorder: Recorder
     on_finding: OnFinding
     on_life: OnLife
-    on_ingress: Callable[[IngressLife], None] = lambda _: None
     network: SimNetwork = field(init=False)
     bucket: SimBucket = field(init=False)
     bucket_watch: BucketWatch = field(init=False)
@@ -214,9 +198,7 @@ class World:
     @property
     def all_ready(self) -> bool:
         lost = [host for host in self.machines.values() if host.has_lost_store]
-        supervisors = [found for life in self.lives if (found := life.node.parts.supervisor)]
-        processes = len(self.lives) + sum(len(supervisor.ready()) for supervisor in supervisors)
-        return processes == (len(self.machines) - len(lost)) * self.options.scenario.processes
+        return len(self.lives) == len(self.machines) - len(lost)
 
     def medium(self, host: str) -> SimMedium:
         return self.machines[host].medium
@@ -243,12 +225,6 @@ class World:
         machine = self.machines[host]
         machine.wanted = False
         self._bury(machine, death, death.value)
-
-    def kill_child(self, host: str, number: int) -> None:
-        """End an ingress process, if it runs."""
-        processes = self.machines[host].processes
-        if processes is not None and number in processes.children:
-            processes.children[number].kill()
 
     def pause(self, host: str) -> None:
         incarnation = self.machines[host].incarnation
@@ -335,9 +311,6 @@ class World:
 
     def _build(self, machine: Host, incarnation: Incarnation) -> Node:
         address = _address(machine.name)
-        if count := self.options.scenario.processes - 1:
-            program = partial(self._live_as_child, machine)
-            machine.processes = SimProcesses(self.loop, self.network, incarnation, program, count)
         ports = Ports(
             clock=machine.clock,
             transport=self.network.transport(incarnation, address),
@@ -345,7 +318,6 @@ class World:
             rng=self.loop.streams.stream(f"node/{incarnation!r}"),
             objects=self.bucket.mount(incarnation) if self.options.scenario.snapshots else None,
             services=self.services.mount(incarnation),
-            processes=machine.processes,
             open_backup=lambda url: (self.bucket.mount(incarnation), url.rpartition("/")[2]),
         )
         plain = node_options(machine.name, self.options)
@@ -363,24 +335,6 @@ class World:
         if machine.has_lost_store:
             self.on_finding(f"{incarnation!r} serves, although its log server has lost its data")
         self.on_life(machine.life)
-        if machine.processes is None:
-            self._serve_clients(node, incarnation, node.ingress_parts())
-
-    async def _live_as_child(
-        self, machine: Host, incarnation: Incarnation, transport: Transport, seed: int
-    ) -> None:
-        assert machine.node is not None, "its parent runs"
-        await asyncio.sleep(CHILD_START_SECONDS)
-        ports = ChildPorts(machine.clock, transport, _address(machine.name), Random(seed))
-        process = IngressProcess(machine.node.options, ports)
-        await process.ready()
-        self._serve_clients(machine.node, incarnation, process.parts)
-        cause = await process.tasks.shutdown_requested()
-        self.on_finding(f"{incarnation!r} ended by itself: {cause.reason}")
-
-    def _serve_clients(self, node: Node, incarnation: Incarnation, ingress: IngressParts) -> None:
-        rng = self.loop.streams.stream(f"callers/{incarnation!r}")
-        self.on_ingress(IngressLife(node, incarnation, self.recorder, rng, ingress))
 
     def _ended(self, machine: Host, incarnation: Incarnation, reason: str) -> None:
         """The process ended by itself; runs as part of the world."""
@@ -416,7 +370,6 @@ def node_options(host: str, world: WorldOptions) -> NodeOptions:
     return replace(
         plain,
         roles=tuple(Role),
-        processes=world.scenario.processes,
         cluster_name="simulated",
         node_name=host,
         auto_provision=host in world.forms.automatic,

@@ -68,7 +68,7 @@ INGRESS_DURATION: Final = _INGRESS.summary(
 )
 INGRESS_CONNECTIONS_OPENED: Final = _INGRESS.counter(
     "restate_ingress_http_connection_created_total",
-    "Connections that clients opened and used. One that moves to an ingress process between two "
+    "Connections that clients opened and used. One that moves to another member between two "
     "requests counts as closed and opened.",
 )
 INGRESS_CONNECTIONS_CLOSED: Final = _INGRESS.counter(
@@ -82,7 +82,7 @@ ACCESS_REFUSALS: Final = _INGRESS.counter(
     "result",
 )
 INGRESS_PROCESSES: Final = _INGRESS.gauge(
-    "restate_ingress_processes", "Processes beside the main one that take connections of clients."
+    "restate_ingress_processes", "Further members of the host that take connections of clients."
 )
 
 _INVOKER: Final = Topic("Attempts")
@@ -145,8 +145,7 @@ NODES: Final = _NODE.gauge(
 UPTIME: Final = _NODE.gauge("restate_uptime_seconds", "Age of the process.")
 RESIDENT_MEMORY: Final = _NODE.gauge(
     "restate_jemalloc_resident_bytes",
-    "Resident memory of the main and the ingress processes. Only the name refers to jemalloc. "
-    "Linux only.",
+    "Resident memory of the process. Only the name refers to jemalloc. Linux only.",
 )
 DISK_FREE: Final = _NODE.gauge(
     "restate_disk_free_bytes", "Free space on the disk of the data directory."

@@ -6,6 +6,7 @@ for its method, so callers and handlers use structs and never numbers.
     10..29 metadata      30..39 gossip and cluster state
     40..59 one loglet    60..69 sequencer    70..89 partitions    90..99 invocations
     105..109 flow control    110..114 schedules    120..135 backups
+    removed: 33, 140
 """
 
 from __future__ import annotations
@@ -99,7 +100,6 @@ METHODS: tuple[Method, ...] = (
     _row(30, gossip.Gossip, None, Swimlane.GOSSIP),
     _row(31, gossip.AskGossip, gossip.Gossip, Swimlane.GOSSIP),
     _row(32, node_rows.ReadNodeRows, node_rows.NodeRows, Swimlane.GENERAL),
-    _row(33, processes.UpdateView, processes.ViewUpdated, Swimlane.GENERAL),
     _row(34, fabric.Ping, fabric.Pong, Swimlane.PROBE),
     _row(35, fabric.OpenRelay, fabric.RelayOpened, Swimlane.GENERAL),
     _row(36, facts.GetFacts, facts.NodeFacts, Swimlane.GENERAL),
@@ -141,7 +141,6 @@ METHODS: tuple[Method, ...] = (
     _row(120, backups.GetBackupStatus, backups.BackupStatus, Swimlane.GENERAL),
     _row(121, backups.CopyStore, backups.StoreCopied, Swimlane.GENERAL),
     _row(122, backups.HashStore, backups.StoreHashed, Swimlane.GENERAL),
-    _row(140, processes.UpdateSettings, processes.SettingsUpdated, Swimlane.GENERAL),
     _row(141, invocations.ControlInvocationAs, invocations.Controlled, Swimlane.INGRESS),
     _row(150, processes.CheckMember, processes.MemberChecked, Swimlane.GENERAL),
     _row(151, processes.ReadMemberMetrics, processes.MemberMetrics, Swimlane.READ),

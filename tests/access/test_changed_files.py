@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import signal
 import ssl
 from collections.abc import Iterator
@@ -26,9 +25,9 @@ from tests.access.guarded_node import (
 )
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
 from tests.diagnosis.doctor_calls import diagnose
-from tests.process.node_processes import HOST, NodeProcess, eventually, run
+from tests.process.node_processes import HOST, NodeProcess, eventually, run, with_members
 from tests.process.sdk_services import serve_here
-from tests.process.test_ingress_processes import children, metric, wait_for_child
+from tests.process.test_members import kill_member, samples
 from tests.runtime.authority import Authority
 from tests.waiting import until
 
@@ -54,9 +53,9 @@ async def register(client: Client, node: NodeProcess) -> None:
 
 async def test_from_off_to_require(tmp_path: Path) -> None:
     """Goal: no call with a token fails on the way, and each mode does what it says. How: a client
-    calls through an ingress process while the mode changes.
+    calls two members while the mode changes.
     """
-    base, statuses = ("processes = 2", write_tokens(tmp_path)), list[int]()
+    base, statuses = (*with_members(2), write_tokens(tmp_path)), list[int]()
 
     async def load() -> None:
         while True:
@@ -72,7 +71,6 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
     with running(tmp_path, *base) as node:
         async with Client(HttpVersion.HTTP_2) as client:
             await register(client, node)
-            wait_for_child(node)
             assert "rst_" in (await client.ask(node.ingress, CALL, "invoke")).json["authorization"]
             calling = asyncio.create_task(load())
             assert "keys=auth.mode" in await change(node, *base, 'auth.mode = "log"')
@@ -86,7 +84,7 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
                 more = {"authorization": own} if own else {}
                 seen = (await client.ask(node.ingress, CALL, name, **more)).json
                 assert seen.get("authorization") == own
-            assert logged(node, "would be refused", "who=read", "the role invoke", "process=1")
+            assert logged(node, "would be refused", "who=read", "the role invoke")
             await change(node, *base, 'auth.mode = "require"')
             await until(lambda: gets(401))
             assert len(logged(node, "port for nodes is open")) == 1
@@ -94,7 +92,9 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
             lines = len(logged(node))
             assert all([await gets(401, f"wrong-{number}") for number in range(200)])
             assert len(logged(node)) <= lines + 2
-            assert metric(node, 'restate_access_refusals_total{.*result="refused"') > 200
+            assert (
+                sum(samples(node, "restate_access_refusals_total", result="refused").values()) > 200
+            )
 
             (tmp_path / "tokens.toml").write_text("[[tokens]\n")
             await until(lambda: logged(node, "its last good version stays in use", "tokens.toml"))
@@ -181,21 +181,19 @@ async def test_options_that_a_node_applies(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_new_ingress_process_has_the_new_certificate(tmp_path: Path) -> None:
+async def test_a_new_member_has_the_new_certificate(tmp_path: Path) -> None:
     """Goal: it starts although the files of the node's start are gone. How: kill the first one."""
     authority = Authority(tmp_path)
     first, second = authority.sign("first"), authority.sign("second")
 
     def lines(files: tuple[str, str]) -> tuple[str, ...]:
         named = f"tls.cert-file = {json.dumps(files[0])}", f"tls.key-file = {json.dumps(files[1])}"
-        return "processes = 2", 'tls.mode = "allow"', *named
+        return *with_members(2), 'tls.mode = "allow"', *named
 
     with running(tmp_path, *lines(first)) as node:
-        wait_for_child(node)
         await change(node, *lines(second))
         (tmp_path / first[0]).unlink()
-        os.kill(children(node)[0], signal.SIGKILL)
-        wait_for_child(node, after=1)
+        kill_member(node, 2)
 
 
 @pytest.fixture
@@ -222,12 +220,12 @@ def provider() -> Iterator[tuple[str, list[bytes]]]:
 
 async def test_an_identity_provider(tmp_path: Path, provider: tuple[str, list[bytes]]) -> None:
     """Goal: signed tokens work from the start, after a change of keys, and while the provider is
-    down; networks need none. How: a local provider, and an ingress process.
+    down; networks need none. How: a local provider, and two members.
     """
     (url, versions), old, new = provider, Signer("old"), Signer("new")
     versions.append(key_set(old))
     lines = (
-        *("processes = 2", 'auth.mode = "require"', 'auth.networks.read = ["127.0.0.0/8"]'),
+        *(*with_members(2), 'auth.mode = "require"', 'auth.networks.read = ["127.0.0.0/8"]'),
         *(f'auth.jwt.jwks-url = "{url}"', f'auth.jwt.issuer = "{ISSUER}"'),
         *(
             f'auth.jwt.audience = "{AUDIENCE}"',
@@ -240,7 +238,6 @@ async def test_an_identity_provider(tmp_path: Path, provider: tuple[str, list[by
         return (await client.ask(node.ingress, CALL, authorization=bearer)).status == 404
 
     with running(tmp_path, *lines) as node:
-        wait_for_child(node)
         async with Client() as client:
             assert await passes(old) and not await passes(new)
             assert (await client.ask(node.admin, "GET /services")).status == 200

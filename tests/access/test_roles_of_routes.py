@@ -36,9 +36,8 @@ from tests.access.guarded_node import (
     write_tokens,
 )
 from tests.node.node_world import NodeWorld, run
-from tests.process.node_processes import NodeProcess
+from tests.process.node_processes import NodeProcess, with_members
 from tests.process.sdk_services import serve_here
-from tests.process.test_ingress_processes import wait_for_child
 from tests.promises.public_api import INGRESS_PATHS, INVOCATION
 from tests.waiting import until
 
@@ -98,11 +97,11 @@ def test_each_route_declares_its_role() -> None:
         AdminPath("GET", "/new", headers, "Without a role")  # type: ignore[call-arg]
 
 
-@pytest.fixture(scope="module", params=[1, 2], ids=["one process", "ingress process"])
+@pytest.fixture(scope="module", params=[1, 2], ids=["one member", "two members"])
 def node(request: pytest.FixtureRequest, tmp_path_factory: Any) -> Iterator[NodeProcess]:
     admin_paths()  # The simulator needs its own event loop.
     directory = tmp_path_factory.mktemp("roles")
-    lines = write_tokens(directory), 'auth.mode = "require"', f"processes = {request.param}"
+    lines = write_tokens(directory), 'auth.mode = "require"', *with_members(request.param)
 
     async def register() -> None:
         wanted = {"uri": serve_here(mirror, other), "additional_headers": {"x-key": "4711"}}
@@ -113,8 +112,6 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: Any) -> Iterator[Node
 
     with running(directory, *lines) as node:
         asyncio.run(register())
-        if request.param > 1:
-            wait_for_child(node)
         yield node
 
 

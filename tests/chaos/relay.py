@@ -95,7 +95,7 @@ async def _forward(
 
 
 def _owns(process_id: int, caller: tuple[str, int] | None, port: int) -> bool:
-    """Whether the process, or one of its ingress processes, has opened this connection."""
+    """Whether the process, or one of its further members, has opened this connection."""
     with suppress(psutil.Error):
         process = psutil.Process(process_id)
         return any(

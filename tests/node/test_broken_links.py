@@ -1,4 +1,4 @@
-"""Simulated nodes with an ingress process each, while links are cut and partitions are stuck."""
+"""Simulated nodes, while links are cut and partitions are stuck."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.ctl.commands.status import status_report
+from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Distance, available_key
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
 from restate_node.roles.worker.replica import replay
@@ -19,8 +20,7 @@ from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
-from restate_node.sim.scenario import Scenario
-from restate_node.sim.world import IngressLife, World, WorldOptions
+from restate_node.sim.world import NodeLife, World, WorldOptions
 from restate_node.types.data_format import Feature
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
@@ -31,15 +31,15 @@ KEYS = [f"k{number}" for number in range(12)]
 class Cluster:
     def __init__(self, loop: SimLoop, hosts: int, replication: int) -> None:
         names = tuple(f"n{number}" for number in range(1, hosts + 1))
-        options = WorldOptions(names, replication, partitions=3, scenario=Scenario(processes=2))
-        self.children: dict[str, IngressLife] = {}
+        options = WorldOptions(names, replication, partitions=3)
+        self.lives: dict[str, NodeLife] = {}
         self.lines: list[str] = []
         self.loop, recorder = loop, Recorder(loop, Timeline(loop.trace))
-        self.world = World(loop, options, recorder, pytest.fail, lambda _: None, self._started)
+        self.world = World(loop, options, recorder, pytest.fail, self._started)
         self.network = self.world.network
 
-    def _started(self, child: IngressLife) -> None:
-        self.children[child.host] = child
+    def _started(self, life: NodeLife) -> None:
+        self.lives[life.host] = life
 
     async def until(self, condition: Callable[[], object], seconds: float = 30) -> None:
         async with asyncio.timeout(seconds):
@@ -47,13 +47,13 @@ class Cluster:
                 await asyncio.sleep(0.05)
 
     def node(self, host: str):
-        return self.children[host].node
+        return self.lives[host].node
 
     def id_of(self, host: str) -> str:
         return f"N{self.node(host).cache.me.id}"
 
     async def write(self, host: str, seconds: float = 1, keys=KEYS, value=b"") -> None:
-        """To every partition, from both processes of the node."""
+        """To every partition."""
 
         async def patch(calls: PartitionCalls, key: str) -> None:
             def request(partition):
@@ -61,16 +61,13 @@ class Cluster:
 
             await calls.call(partition_key_of_key(key), request, Proposed)
 
-        child = self.children[host]
-        main = self.world.machines[host].incarnation
-        processes = (child.incarnation, child.ingress.calls), (main, child.node.parts.calls)
-        writes = [self.loop.spawn(at, patch(calls, key)) for at, calls in processes for key in keys]
+        life = self.lives[host]
+        calls = life.node.parts.calls
+        writes = [self.loop.spawn(life.incarnation, patch(calls, key)) for key in keys]
         await asyncio.wait_for(asyncio.gather(*writes), seconds)
 
-    def health(self, host: str) -> set[bool]:
-        """The results of both processes."""
-        child = self.children[host]
-        return {parts.cut_off() is None for parts in (child.ingress, child.node.ingress_parts())}
+    def health(self, host: str) -> bool:
+        return cut_off(self.node(host)) is None
 
     def logged(self, host: str, text: str) -> bool:
         return any(line.startswith(f"{host}#") and text in line for line in self.lines)
@@ -83,7 +80,7 @@ class Cluster:
 
     def metadata_leader(self) -> str:
         hint = self.node("n1").metadata_server.leader_hint()
-        return next(host for host in self.children if f"//{host}:" in hint.address)
+        return next(host for host in self.lives if f"//{host}:" in hint.address)
 
 
 def run(story: Callable[[Cluster], Awaitable[None]], hosts: int = 3, replication: int = 2) -> None:
@@ -108,13 +105,13 @@ def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
 
     async def story(cluster: Cluster) -> None:
         one, other = map(cluster.id_of, ends)
-        (third,) = map(cluster.id_of, set(cluster.children) - set(ends))
+        (third,) = map(cluster.id_of, set(cluster.lives) - set(ends))
         assert not any("link" in line for line in cluster.lines)
         cluster.network.cut(*ends)
         await asyncio.sleep(4)
-        for host in cluster.children:
+        for host in cluster.lives:
             await cluster.write(host)
-            assert cluster.health(host) == {True}
+            assert cluster.health(host)
             assert cluster.logged(host, "warning link between nodes is broken") is (host in ends)
             status = await cluster.status(host)
             for source, target in [(one, other), (other, one)]:
@@ -157,7 +154,7 @@ def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
 
     async def story(cluster: Cluster) -> None:
         leader = cluster.metadata_leader()
-        host = next(host for host in cluster.children if host != leader)
+        host = next(host for host in cluster.lives if host != leader)
         cluster.network.cut(leader, host)
         cluster.world.crash(host, Death.KILLED)
         cluster.world.start(host)
@@ -196,12 +193,12 @@ def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> Non
                 cluster.network.cut("n1", other, both_ways=False)
             if not receives:
                 cluster.network.cut(other, "n1", both_ways=False)
-        await cluster.until(lambda: cluster.health("n1") == {False}, 4)
+        await cluster.until(lambda: not cluster.health("n1"), 4)
         await asyncio.sleep(6)
-        assert [cluster.health(host) for host in ("n1", "n2", "n3")] == [{False}, {True}, {True}]
+        assert [cluster.health(host) for host in ("n1", "n2", "n3")] == [False, True, True]
         assert cluster.logged("n1", "warning node is cut off")
         cluster.network.heal()
-        await cluster.until(lambda: cluster.health("n1") == {True})
+        await cluster.until(lambda: cluster.health("n1"))
         await cluster.write("n1", 5)
 
     run(story)
@@ -213,11 +210,11 @@ def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: boo
 
     async def story(cluster: Cluster) -> None:
         leader = cluster.node("n1").parts.membership.leaders.value[0].node
-        (last,) = (host for host in cluster.children if cluster.node(host).cache.me == leader)
-        for host in set(cluster.children) - {last}:
+        (last,) = (host for host in cluster.lives if cluster.node(host).cache.me == leader)
+        for host in set(cluster.lives) - {last}:
             cluster.world.crash(host, Death.KILLED)
         await asyncio.sleep(6)
-        assert cluster.health(last) == {is_healthy}
+        assert cluster.health(last) == is_healthy
         if is_healthy:
             table = cluster.node(last).cache.partition_table.value
             led = [key for key in KEYS if table.partition_of(partition_key_of_key(key)).id == 0]
@@ -249,7 +246,7 @@ def test_restarts_and_overload_raise_no_alarm() -> None:
 
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: all processes learn that it has no leader. Method: a record raises, and later not."""
+    """Goal: all nodes learn that it has no leader. Method: a record raises, and later not."""
     sound, is_mended = replay.apply, False
 
     def apply(*arguments):
@@ -262,8 +259,7 @@ def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.Monk
     async def story(cluster: Cluster) -> None:
         nonlocal is_mended
         stuck = partition_key_of_key("k0")
-        children = cluster.children.values()
-        views = [c.ingress.calls for c in children] + [c.node.parts.calls for c in children]
+        views = [life.node.parts.calls for life in cluster.lives.values()]
         poisoning = asyncio.ensure_future(cluster.write("n1", 60, ["k0"], b"poison"))
         await asyncio.sleep(5)
         table, rng = cluster.node("n1").cache.partition_table.value, Random(1)

@@ -151,6 +151,14 @@ def test_unknown_keys_are_reported_with_the_nearest(key: str, near: str) -> None
     assert load("", {variable: "x"}).warnings == (warning,)
 
 
+def test_processes_is_accepted_with_one_warning() -> None:
+    """Goal: former files still load. How: a number, also beside members, and the former default."""
+    for loaded in (load("processes = 4"), load("members = 2", {"RESTATE_PROCESSES": "2"})):
+        (warning,) = loaded.warnings
+        assert "no effect" in warning and "set members" in warning
+    assert load('processes = "auto"').warnings == ()
+
+
 def test_keys_that_only_restate_uses_are_mentioned_once() -> None:
     """Goal: Restate's files load quietly. How: keys of Restate that change nothing here."""
     text = (

@@ -82,7 +82,6 @@ def some_options(rng: Random) -> NodeOptions:
     jwt = replace(options.auth.jwt, issuer="ü", audience="#", audience_claim="azp", **keys)
     return replace(
         options,
-        processes=options.processes if options.members == 1 else None,
         roles=tuple(dict.fromkeys((*options.roles, Role.WORKER))),
         metadata_server=replace(raft, raft_election_ticks=raft.raft_heartbeat_ticks + 1),
         worker=replace(worker, snapshots=replace(worker.snapshots, destination="s3://b/ü")),

@@ -250,6 +250,11 @@ def http(url: str, body: bytes | None = None, timeout_s: float = 10.0) -> tuple[
         return 0, b""
 
 
+def with_members(count: int) -> tuple[str, ...]:
+    """The keys for so many members. The further ones get free ports."""
+    return f"members = {count}", "use-random-ports = true"
+
+
 def eventually(
     probe: Callable[[], T], within_s: float, what: str, nodes: Sequence[NodeProcess] = ()
 ) -> T:

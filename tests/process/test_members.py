@@ -39,7 +39,7 @@ def node(tmp_path):
     end([node])
 
 
-def with_members(node: NodeProcess, count: int) -> NodeProcess:
+def set_members(node: NodeProcess, count: int) -> NodeProcess:
     node.keys = [*(key for key in node.keys if not key.startswith("members")), f"members = {count}"]
     return node
 
@@ -70,14 +70,15 @@ def names(node: NodeProcess) -> list[str]:
     return [one["name"] for one in node.ctl_json("status")["nodes"]]
 
 
-def samples(node: NodeProcess, name: str) -> dict[str, float]:
+def samples(node: NodeProcess, name: str, **labels: str) -> dict[str, float]:
     """The sums of a metric by node, from one scrape of the first member."""
     families = list(text_string_to_metric_families(http(f"{node.address}metrics")[1].decode()))
     assert len({family.name for family in families}) == len(families)
     found: dict[str, float] = {}
     for sample in (one for family in families for one in family.samples if one.name == name):
         owner = sample.labels.get("node_name", "")
-        found[owner] = found.get(owner, 0) + sample.value
+        if labels.items() <= sample.labels.items():
+            found[owner] = found.get(owner, 0) + sample.value
     return found
 
 
@@ -97,6 +98,7 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
     load.wait_for_calls(20)
     assert set(samples(node, "restate_ingress_requests_total")) == {"n1", "n1/member-2"}
     assert set(samples(node, "process_cpu_seconds_total")) == {"", "n1/member-2"}
+    eventually(lambda: samples(node, "restate_ingress_processes") == {"n1": 1}, 30, "one", [node])
     assert "on 1 host" in node.ctl("config", "set", "--replication", "2").err
     kill_member(node, 2)
     load.wait_for_calls(20)
@@ -114,7 +116,7 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
     assert node.terminate().code == 0 and has_ended(pids(node, 2)[-1])
 
     node.tables = []
-    with_members(node, 1).start().wait_ready()
+    set_members(node, 1).start().wait_ready()
     eventually(lambda: not list((node.data / "n1").glob("member-*")), 60, "it retires", [node])
     assert names(node) == ["n1"] and load.counted() == load.called
     assert " ERROR " not in node.log.read_text()
@@ -123,7 +125,6 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
 def test_mistakes_stop_the_start(tmp_path: Path) -> None:
     """Goal: one line that says what to change. Method: options, and a port in use."""
     command = ["restate-node", "--base-dir", str(tmp_path), "--members"]
-    assert "set only one" in run([*command, "2"], variables={"RESTATE_PROCESSES": "2"}).refused()
     assert "need the role" in run([*command, "auto", "--roles", "admin"]).refused()
     with socket.create_server((HOST, 0)) as taken:
         ports = ["--bind-address", f"{HOST}:{taken.getsockname()[1] - PORT_STEP}"]
@@ -135,7 +136,7 @@ def test_twenty_kills_lose_and_double_nothing(node: NodeProcess) -> None:
     """Goal: kill -9 of any member under load. Method: each of three in turn; the others end with
     the first.
     """
-    with_members(node, 3).start().wait_ready()
+    set_members(node, 3).start().wait_ready()
     (load := CountingLoad([node], 8)).start()
     for kill in range(20):
         load.wait_for_calls(30)
@@ -156,16 +157,16 @@ def test_an_interrupted_lowering_ends_even_if_raised_again(node: NodeProcess) ->
     """Goal: no member stays half retired. Method: raise, lower, kill -9 after the first step, and
     raise again.
     """
-    with_members(node, 1).start().wait_ready()
+    set_members(node, 1).start().wait_ready()
     (load := CountingLoad([node], 4)).start()
     for count in (3, 1):
         load.wait_for_calls(30)
         be_healthy(node)
         assert node.terminate().code == 0
-        with_members(node, count).start().wait_ready()
+        set_members(node, count).start().wait_ready()
     eventually(lambda: "step=drain" in node.log.read_text(), 60, "the first step", [node])
     node.kill()
-    with_members(node, 2).start().wait_ready()
+    set_members(node, 2).start().wait_ready()
 
     def leaders() -> list[tuple[str, int]]:
         return [(one["name"], one["leader"]) for one in node.ctl_json("status")["nodes"]]
@@ -211,7 +212,7 @@ def test_members_use_tls_and_stop_together(node: NodeProcess, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_backup_is_restored_with_members(node: NodeProcess, tmp_path: Path) -> None:
+def test_a_backup_is_restored_set_members(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: all members upload, and get restored partitions. Method: lose the only host."""
     url = f"file://{tmp_path}/backup"
     node.tables = [f'backup.destination = "{url}"']

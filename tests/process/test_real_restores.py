@@ -134,7 +134,6 @@ def three_nodes(directory: Path, service: SnapshotOptions) -> list[NodeProcess]:
     keys = (
         "default-num-partitions = 4",
         "default-replication = 2",
-        "processes = 1",
         f"metadata-client.addresses = {addresses}",
     )
     return [replace(node, keys=keys) for node in made]

@@ -29,9 +29,9 @@ from tests.process.node_processes import (
     eventually,
     guarded,
     http,
+    with_members,
 )
 from tests.process.sdk_services import serve_here
-from tests.process.test_ingress_processes import wait_for_child
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 
 pytestmark = pytest.mark.process
@@ -80,17 +80,15 @@ def register(node: NodeProcess) -> None:
     eventually(lambda: http(f"{node.admin}/deployments", body)[0] == 201, 60, "registered", [node])
 
 
-@pytest.mark.parametrize("processes", [1, 2])
-def test_open_calls_end_before_the_node(tmp_path: Path, processes: int) -> None:
+@pytest.mark.parametrize("members", [1, 2])
+def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
     """Goal: a call gets its result; one that goes on gets its id, and the node ends in time.
     Method: two open calls at SIGTERM; one is released when the port has closed.
     """
-    keys = ["default-num-partitions = 1", f"processes = {processes}", 'shutdown-timeout = "3s"']
-    node, names = NodeProcess(tmp_path, "n1", keys), (f"ends {processes}", f"lasts {processes}")
+    keys = ["default-num-partitions = 1", *with_members(members), 'shutdown-timeout = "3s"']
+    node, names = NodeProcess(tmp_path, "n1", keys), (f"ends {members}", f"lasts {members}")
     try:
         register(node.start().wait_ready())
-        if processes > 1:
-            wait_for_child(node)
         with (
             ThreadPoolExecutor() as threads,
             closing(HTTPConnection(HOST, node.ingress_port)) as probe,
@@ -177,9 +175,9 @@ def call_until(ended: Event, call: Callable[[], int], statuses: list[object]) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("processes", [1, 2])
+@pytest.mark.parametrize("members", [1, 2])
 @pytest.mark.parametrize("balancer", [pools, nginx] if NGINX else [pools])
-def test_a_rolling_restart_fails_no_call(tmp_path: Path, processes: int, balancer: Any) -> None:
+def test_a_rolling_restart_fails_no_call(tmp_path: Path, members: int, balancer: Any) -> None:
     """Goal: clients notice nothing. Method: they call without keys and without retries, while each
     of three nodes is restarted. Where nginx is installed, they also call through it.
     """
@@ -191,7 +189,7 @@ def test_a_rolling_restart_fails_no_call(tmp_path: Path, processes: int, balance
 
     try:
         for node in nodes:
-            node.keys = [*node.keys, f"processes = {processes}"]
+            node.keys = [*node.keys, *with_members(members)]
             node.start()
         register(nodes[0].wait_ready())
         for node in nodes:

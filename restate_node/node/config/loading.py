@@ -124,6 +124,8 @@ def load_config(
         loopback,
     )
     warnings = (*_unknown(sources), *_missed(sources), *_lowered(asked, options, given))
+    if options.processes is not None:
+        warnings += ("processes has no effect: remove it, and set members to use further cores",)
     shown = complete if flags.shows_secrets else without_secrets(complete)
     output = toml_text(shown, _DUMP_HEADER) if flags.dump else None
     notices = tuple(_unused(sources))

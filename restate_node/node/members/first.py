@@ -70,6 +70,6 @@ def supervise(first: BareNode, processes: RealProcesses, plan: MemberPlan) -> Me
         port = free_port() if options.use_random_ports else port_of(options, number)
         own = on_port(as_member(options, number), port)
         processes.settings = MemberSettings(own, plan.further_bytes)
-        return processes.start(number - 1, first.ports.rng.getrandbits(128))
+        return processes.start(number - 1)
 
     return MemberSupervisor(first, plan, start_member)

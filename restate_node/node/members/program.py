@@ -15,7 +15,6 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node import __version__
-from restate_node.node.ingress.server import ingress_server
 from restate_node.node.log_setup import configure_log
 from restate_node.node.members.setup import MemberSettings
 from restate_node.node.node import Node
@@ -33,6 +32,7 @@ from restate_node.node.process import (
 from restate_node.node.process_setup import open_data_plane, prepare_process, watch_process
 from restate_node.node.reloading.changes import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
+from restate_node.node.serving.ingress_api import ingress_server
 from restate_node.node.serving.metrics import keep_sampling
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.real.control_plane.handlers import PageHandler
@@ -124,7 +124,7 @@ class _FurtherMember:
         structlog.contextvars.bind_contextvars(node=str(node.cache.me))
         if node.has_role(Role.HTTP_INGRESS):
             tls, sharing = security.clients_port("ingress"), PortSharing(inherited.requests)
-            self._server = ingress_server(node.ingress_parts(), None, tls=tls, sharing=sharing)
+            self._server = ingress_server(node, None, tls=tls, sharing=sharing)
             self._ingress = node.tasks.spawn(TaskKind.INGRESS, "ingress", self._server.run())
             await self._server.started.wait()
         self.serving.set()

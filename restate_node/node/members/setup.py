@@ -39,7 +39,6 @@ def as_member(first: NodeOptions, number: int) -> NodeOptions:
         first,
         node_name=member_name(first.node_name, number),
         roles=tuple(role for role in first.roles if role in MEMBER_ROLES),
-        processes=1,
         force_node_id=None,
         auto_provision=False,
         restore_from=None,

@@ -98,7 +98,7 @@ class MemberSupervisor:
         """The member that gets a connection, or None if the first keeps it. New connections, which
         have no count, go to all in turn. An open one moves only to a member that has fewer.
         """
-        loads = self._loads()
+        loads = self.loads()
         if own_connections is None:
             self._turn += 1
             number = (None, *loads)[self._turn % (len(loads) + 1)]
@@ -122,7 +122,7 @@ class MemberSupervisor:
     def _serving(self) -> list[_Member]:
         return [member for member in self._members.values() if member.has_served]
 
-    def _loads(self) -> dict[int, int]:
+    def loads(self) -> dict[int, int]:
         """The connections of each member that serves with the newest services and settings."""
         schema = self._first.cache.schema.value.version
         settings = self._first.live.settings.revision

@@ -1,7 +1,7 @@
 """The settings that may change while a node runs, and the parts that follow them.
 
-    Settings ─▶ LiveSettings of the main process ─┬▶ gates, watches, followers
-                                                  └▶ those of ingress processes
+    Settings ─▶ LiveSettings of the first member ─┬▶ gates, watches, followers
+                                                  └▶ those of further members
 
 `BareNode.options` keeps the values of the start. An option that is marked `reloaded` MUST be read
 from here: through `part`, or in a function that was given to `follow`.

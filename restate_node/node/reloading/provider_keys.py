@@ -28,7 +28,7 @@ PAUSE_S_MIN: Final = 5.0
 
 
 class ProviderKeys:
-    """Runs in the main process."""
+    """Runs in the first member of a host."""
 
     def __init__(self, live: LiveSettings) -> None:
         self._live = live

@@ -72,7 +72,7 @@ def first_settings(options: NodeOptions) -> Settings:
 
 
 class Reloader:
-    """Runs in the main process."""
+    """Runs in the first member of a host."""
 
     def __init__(self, live: LiveSettings, file: ConfigFile | None) -> None:
         self._live = live

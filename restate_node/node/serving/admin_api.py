@@ -6,9 +6,9 @@ from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.node.ingress.server import ingress_api
 from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
+from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.page.activity import Activity
@@ -72,7 +72,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             activity=Activity(_query_engine(node), node.clock),
             clock=node.clock,
             gates=node.live.gates,
-            ingress=ingress_api(node.ingress_parts(), node.live.gates.page_calls),
+            ingress=ingress_api(node, node.live.gates.page_calls),
             admin_api=admin_api(node),
         )
     )

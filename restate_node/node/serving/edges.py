@@ -130,7 +130,6 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
 
     async def metrics() -> Page:
         await stores.refresh()
-        await node.synchronize()
         if node.members is None:
             return await render_metrics()
         own, further = await asyncio.gather(render_metrics(), node.members.metrics())

@@ -1,16 +1,16 @@
-"""The two ports on which the main process accepts HTTP clients."""
+"""The two ports on which a node accepts HTTP clients."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from restate_node.node.ingress.server import ingress_server
 from restate_node.node.node import Node
+from restate_node.node.serving.ingress_api import ingress_server
 from restate_node.node.stop_times import StopTimes
 from restate_node.runtime.asgi import AsgiApplication, Headers
+from restate_node.runtime.meters import Readings
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.server import (
     HttpServer,
@@ -22,6 +22,7 @@ from restate_node.runtime.real.late import LateApplication
 from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsPort
+from restate_node.types import metrics
 
 ADMIN_MODULE: Final = "restate_node.node.serving.admin_api"
 ADMIN_PART: Final = 4
@@ -33,44 +34,25 @@ def main_ingress_server(
     address: ListenAddress,
     socket_path: Path | None = None,
     tls: TlsPort | None = None,
+    further: RealProcesses | None = None,
 ) -> HttpServer:
-    """The port of the ingress, for a node that is ready."""
-    sharing = _with_members(node, lambda: server.connection_count) or _sharing(node)
-    server: HttpServer = ingress_server(node.ingress_parts(), address, socket_path, tls, sharing)
+    """The port of the ingress, for a node that is ready. It shares its connections with the
+    processes of the `further` members.
+    """
+
+    def pass_on(descriptor: int, head: bytes) -> bool:
+        if further is None or node.members is None or node.tasks.is_stopping:
+            return False
+        number = node.members.choose(server.connection_count if head else None)
+        return number is not None and further.channels[number - 1].pass_client(descriptor, head)
+
+    def count_members() -> Readings:
+        yield metrics.INGRESS_PROCESSES, 0 if node.members is None else len(node.members.loads())
+
+    sharing = None if further is None else PortSharing(further.requests, pass_on)
+    server: HttpServer = ingress_server(node, address, socket_path, tls, sharing)
+    node.ports.meters.readers.append(count_members)
     return server
-
-
-def _with_members(node: Node, own_connections: Callable[[], int]) -> PortSharing | None:
-    """Share the connections with the further members of the host."""
-    processes, members = node.ports.members, node.members
-    if not isinstance(processes, RealProcesses) or members is None:
-        return None
-
-    def pass_on(descriptor: int, head: bytes) -> bool:
-        if node.tasks.is_stopping:
-            return False
-        number = members.choose(own_connections() if head else None)
-        return number is not None and processes.channels[number - 1].pass_client(descriptor, head)
-
-    return PortSharing(processes.requests, pass_on)
-
-
-def _sharing(node: Node) -> PortSharing | None:
-    """Pass connections to the ingress processes: all, or with `auto` only those of a busy port."""
-    processes, supervisor = node.ports.processes, node.parts.supervisor
-    if not isinstance(processes, RealProcesses) or supervisor is None:
-        return None
-
-    def pass_on(descriptor: int, head: bytes) -> bool:
-        if node.tasks.is_stopping:
-            return False
-        if node.options.processes is None and not processes.requests.is_busy:
-            return False
-        supervisor.start()
-        number = supervisor.choose()
-        return number is not None and processes.channels[number].pass_client(descriptor, head)
-
-    return PortSharing(processes.requests, pass_on)
 
 
 def admin_server(

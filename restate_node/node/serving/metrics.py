@@ -82,7 +82,7 @@ class _NodeCollector(Collector):
             key = (series,) if isinstance(series, Metric) else series
             known = rows[key[0]].get(key[1:])
             if isinstance(known, int | float) and isinstance(value, int | float):
-                value += known  # Each process of the node reports its part.
+                value += known  # Several components may each report a part.
             rows[key[0]][key[1:]] = value
         for topic in metrics.TOPICS:
             yield from (self._family(one, rows[one]) for one in topic.metrics if one in rows)

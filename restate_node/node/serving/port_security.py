@@ -22,7 +22,7 @@ from restate_node.types.diagnosis.facts import SecurityFacts
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 
-if TYPE_CHECKING:  # An ingress process does not load the libraries of the control plane.
+if TYPE_CHECKING:  # A node loads the libraries of the control plane after its start.
     from restate_node.runtime.real.control_plane.application import IsAdmitted, RequestSender
 
 logger = structlog.get_logger(__name__)

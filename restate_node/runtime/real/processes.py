@@ -1,4 +1,4 @@
-"""`Processes` and `Coprocess` of Linux. Each child is a new interpreter that runs one module.
+"""`ChildProcess` and `Coprocess` of Linux. Each child is a new interpreter that runs one module.
 
     standard input of a child:      its inheritance, then a `SocketChannel` in both directions
     standard input of a coprocess:  a stream socket, in both directions
@@ -29,7 +29,6 @@ from restate_node.runtime.real.sockets.socket_channel import SocketChannel, Take
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.waiters import wait_at_most
 
-PARENT_ADDRESS: Final = "the main process"
 _INHERITANCE_BYTES_MAX: Final = 1024 * 1024
 
 
@@ -48,7 +47,6 @@ class RealProcesses:
         is asked to stop is killed after `stop_timeout_s`.
         """
         self._stop_timeout_s = stop_timeout_s
-        self.count = count
         self._module = module
         self.settings = settings
         """Those of the next child."""
@@ -58,12 +56,14 @@ class RealProcesses:
         self.channels: dict[int, SocketChannel] = {}
         """The channel to the newest child with each number."""
 
-    def start(self, number: int, seed: int) -> _RealChild:
-        """See `Processes.start`."""
+    def start(self, number: int) -> _RealChild:
+        """Start a child, after its predecessor with this number has ended. Numbers go from 1 to
+        `count`. Raises OSError.
+        """
         log_context = get_contextvars() | {"process": number}
         near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with near, far:
-            near.send(pickle.dumps((self.settings, number, seed, self._slots, log_context)))
+            near.send(pickle.dumps((self.settings, number, self._slots, log_context)))
             process = _interpreter(self._module, far, {}, [self._slots])
             channel = self.channels[number] = SocketChannel(socket.socket(fileno=near.detach()))
         child = _RealChild(
@@ -116,7 +116,6 @@ class Inheritance:
 
     settings: Any
     number: int
-    seed: int
     requests: RequestCount
     channel: SocketChannel
 
@@ -124,15 +123,14 @@ class Inheritance:
     def receive(cls) -> Inheritance:
         """Call it once, at the start of the child. Log lines then have the parent's context."""
         end = socket.socket(fileno=os.dup(sys.stdin.fileno()))
-        settings, number, seed, slots, log_context = pickle.loads(end.recv(_INHERITANCE_BYTES_MAX))
+        settings, number, slots, log_context = pickle.loads(end.recv(_INHERITANCE_BYTES_MAX))
         bind_contextvars(**log_context)
-        return cls(settings, number, seed, RequestCount(slots, number), SocketChannel(end))
+        return cls(settings, number, RequestCount(slots, number), SocketChannel(end))
 
     async def serve(self, data_plane: DataPlane, take_client: TakeClient | None = None) -> None:
-        """Connect the data plane to the parent's. When the parent ends, end this process at once,
+        """Take the connections that the parent passes on. When it ends, end this process at once,
         so that its clients turn to other nodes.
         """
-        data_plane.add_neighbour(PARENT_ADDRESS, self.channel.connect)
         await self.channel.serve(data_plane, take_client)
         os._exit(1)
 
@@ -185,7 +183,7 @@ def _interpreter(
     is_detached: bool = False,
 ) -> subprocess.Popen[bytes]:
     """Start an interpreter with this one's modules. Ctrl-C does not reach a detached one. SIGHUP is
-    for the main process: the child inherits it blocked, so it cannot end a child that starts.
+    for the first member: the child inherits it blocked, so it cannot end a child that starts.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     try:

@@ -52,13 +52,11 @@ DeathListener = Callable[[Death], None]
 class Incarnation:
     """One process of a host, from its start to its death."""
 
-    __slots__ = ("_listeners", "child", "context", "held", "host", "life", "number", "step_seconds")
+    __slots__ = ("_listeners", "context", "held", "host", "life", "number", "step_seconds")
 
-    def __init__(self, host: str, number: int, child: int = 0) -> None:
-        """`child` counts the children of the process with this `number`, from 1."""
+    def __init__(self, host: str, number: int) -> None:
         self.host = host
         self.number = number
-        self.child = child
         self.life = Life.RUNNING
         self.held: list[asyncio.Handle] = []
         self.step_seconds = 0.0
@@ -68,7 +66,7 @@ class Incarnation:
         self.context.run(current_incarnation.set, self)
 
     def __repr__(self) -> str:
-        return f"{self.host}#{self.number}" + (f".{self.child}" if self.child else "")
+        return f"{self.host}#{self.number}"
 
     @property
     def alive(self) -> bool:

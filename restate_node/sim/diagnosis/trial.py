@@ -39,7 +39,7 @@ from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.sim.workloads import invocations, registration, state_writes
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.workload import Stage
-from restate_node.sim.world import IngressLife, NodeLife, World, WorldOptions
+from restate_node.sim.world import NodeLife, World, WorldOptions
 from restate_node.types.diagnosis.findings import Diagnosis, Verdict
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
@@ -83,7 +83,7 @@ class _Trial:
         hosts = tuple(f"n{number}" for number in range(1, rng.choice((3, 3, 3, 4)) + 1))
         options = WorldOptions(hosts, partitions=rng.choice((2, 3)), scenario=self.scenario)
         self._recorder = recorder = Recorder(loop, Timeline(loop.trace))
-        self._world = World(loop, options, recorder, lambda _: None, self._serve, self._call)
+        self._world = World(loop, options, recorder, lambda _: None, self._serve)
         self._console = Console(self._world, rng, self.outcome.false_alarms.append)
         now_ms = SimClock(loop).unix_ms
         handlers = Handlers(recorder, self._stage.book, rng, now_ms, 1.0, may_pause=False)
@@ -93,8 +93,6 @@ class _Trial:
         self._spawn(life, life.node.doctor.watch())
         self._spawn(life, registration.run(life, self._stage))
         self._spawn(life, _write(life))
-
-    def _call(self, life: IngressLife) -> None:
         self._spawn(life, invocations.run(life, self._stage))
 
     def _spawn(self, life: NodeLife, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:

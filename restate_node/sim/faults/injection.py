@@ -33,7 +33,6 @@ from restate_node.sim.faults.nemesis import (
     Resets,
     Stall,
 )
-from restate_node.sim.faults.processes import ProcessKill
 from restate_node.sim.faults.rollback import roll_back
 from restate_node.sim.faults.storage import (
     FullDisk,
@@ -79,8 +78,6 @@ async def _strike(fault: Fault, world: World) -> None:
             world.crash(fault.host, fault.death)
             await asyncio.sleep(fault.seconds)
             world.start(fault.host)
-        case ProcessKill():
-            world.kill_child(fault.host, fault.number)
         case Blackout():
             await _black_out(fault, world)
         case Pause():

@@ -18,8 +18,8 @@ And a changed product meets the same faults.
     full disk  writes do not fit; the host is restarted when they do
 
 `storage` plans faults of stored copies and of the object store, `strain` wrong
-clocks and slow processors, `processes` the death of an ingress process, `links` a
-long cut of one link, `disks` a disk that hangs or is slow for long.
+clocks and slow processors, `links` a long cut of one link,
+`disks` a disk that hangs or is slow for long.
 
 Invariants: equal arguments give equal schedules; the budget holds at every instant.
 """
@@ -37,7 +37,6 @@ from restate_node.runtime.simulated.streams import Streams
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.disks import FailingDisk, HungDisk, SlowDisk, draw_failing_disk
 from restate_node.sim.faults.links import CutLink, plan_cut
-from restate_node.sim.faults.processes import ProcessKill, plan_kills
 from restate_node.sim.faults.storage import FullDisk, StorageFault, StoreLoss, plan_storage
 from restate_node.sim.faults.strain import Strain, plan_strain
 from restate_node.sim.scenario import Losses, Scenario
@@ -188,7 +187,6 @@ Fault: TypeAlias = (
     | FailingDisk
     | StorageFault
     | Strain
-    | ProcessKill
     | CutLink
 )
 
@@ -238,7 +236,6 @@ def plan_all(
     faults += storage
     faults += plan_strain(streams.stream("nemesis/strain"), hosts, budget)
     faults += plan_cut(streams.stream("nemesis/cut link"), hosts, budget)
-    faults += plan_kills(streams.stream("nemesis/processes"), hosts, budget, scenario.processes)
     for loss in storage:
         if type(loss) is StoreLoss and losses.random() < COMPANION_PROBABILITY:
             faults.append(_companion(losses, loss, hosts, budget))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from random import Random
 from typing import Any, Final
 
 import msgspec
@@ -19,6 +20,7 @@ from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation
+from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.roles.worker.leader import outbox
@@ -95,6 +97,14 @@ class CarelessAppender:
 
 def _ignore(_: Lsn | AppendFailed) -> None:
     """Drops the result of the append."""
+
+
+@mutant(InvocationClient, "__init__")
+def successor_repeats_ids(inner: Original, *arguments: object) -> None:
+    """Each start of an ingress draws the same random numbers. So leaders take its new calls for
+    repetitions of old ones, and do not run them (P10).
+    """
+    inner(*arguments[:3], Random(1), *arguments[4:])
 
 
 @mutant(Outbox, "_appender")

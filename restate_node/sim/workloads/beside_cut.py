@@ -8,7 +8,7 @@ from typing import Final
 from restate_node.sim.checkers.calls_find_detour import SECONDS_MAX
 from restate_node.sim.history.links import AnsweredBesideCut, CalledBesideCut
 from restate_node.sim.workloads.state_writes import write_to
-from restate_node.sim.world import IngressLife
+from restate_node.sim.world import NodeLife
 from restate_node.types.partitions import Partition
 
 NOTICE_SECONDS: Final = 5.0
@@ -16,15 +16,15 @@ NOTICE_SECONDS: Final = 5.0
 CUT_SECONDS: Final = NOTICE_SECONDS + SECONDS_MAX
 
 
-async def run(life: IngressLife) -> None:
+async def run(life: NodeLife) -> None:
     """Start it together with the cut."""
     await asyncio.sleep(NOTICE_SECONDS)
-    partitions = life.ingress.cache.partition_table.value.partitions.values()
+    partitions = life.node.cache.partition_table.value.partitions.values()
     await asyncio.gather(*(_write(life, partition) for partition in partitions))
 
 
-async def _write(life: IngressLife, partition: Partition) -> None:
+async def _write(life: NodeLife, partition: Partition) -> None:
     number = life.recorder.next_number()
     life.record(CalledBesideCut, number, partition.id)
-    if await write_to(life, life.ingress.calls, partition):
+    if await write_to(life, life.node.parts.calls, partition):
         life.record(AnsweredBesideCut, number)

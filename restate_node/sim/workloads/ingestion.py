@@ -12,14 +12,14 @@ from collections.abc import MutableMapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from restate_node.node.ingress.server import ingress_api
+from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.ingestion import calls, stream
 from restate_node.protocol.partition.commands import ingest
 from restate_node.roles.worker.leader import ingestion
 from restate_node.runtime.simulated.substitution import replaced
 from restate_node.sim.history.ingestion import OffsetsCommitted
 from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import IngressLife
+from restate_node.sim.world import NodeLife
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
@@ -48,9 +48,9 @@ class Topic:
     committed_count: int = 0
 
 
-async def produce(shared: Topic, life: IngressLife, stage: Stage) -> None:
+async def produce(shared: Topic, life: NodeLife, stage: Stage) -> None:
     """The client of one node: one stream after the other."""
-    ingress = ingress_api(life.ingress)
+    ingress = ingress_api(life.node)
     while stage.writing:
         topic = shared
         if life.rng.random() < ANONYMOUS_PROBABILITY:
@@ -65,7 +65,7 @@ async def produce(shared: Topic, life: IngressLife, stage: Stage) -> None:
 class _Call:
     """The producer's side of one stream, in messages of ASGI."""
 
-    def __init__(self, topic: Topic, life: IngressLife) -> None:
+    def __init__(self, topic: Topic, life: NodeLife) -> None:
         self._topic = topic
         self._rng = life.rng
         self._recorder = life.recorder

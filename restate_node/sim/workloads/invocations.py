@@ -24,7 +24,7 @@ from restate_node.sim.workloads.book import OpenCall, Wish
 from restate_node.sim.workloads.handlers import DUE, outcome_text
 from restate_node.sim.workloads.wishes import Wishes
 from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import IngressLife
+from restate_node.sim.world import NodeLife
 from restate_node.types.execution.invocations import Outcome, Success, id_text
 from restate_node.types.messages.invocations import AttachStatus
 
@@ -58,14 +58,14 @@ def _cut(argument: bytes) -> list[bytes]:
 class Caller:
     """The client of one node process."""
 
-    def __init__(self, life: IngressLife, stage: Stage) -> None:
+    def __init__(self, life: NodeLife, stage: Stage) -> None:
         assert stage.load is not None, "a caller needs a load"
-        ingress = life.ingress
+        node = life.node
         self._life = life
         self._book = stage.book
         self._load = stage.load
         self._wishes = Wishes(stage.load, stage.book, life.rng, life.name)
-        self._client = InvocationClient(ingress.calls, ingress.clock, ingress.rng)
+        self._client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
         self._under_way: dict[asyncio.Task[None], None] = {}
         self._wondering = 0
 
@@ -79,7 +79,7 @@ class Caller:
         """Make a new call: one from the book's list, or, if allowed, a random one. Calls from the
         list ignore the limit of open calls, because the open calls may be waiting for them.
         """
-        if not self._life.ingress.cache.schema.value.deployments:
+        if not self._life.node.cache.schema.value.deployments:
             return
         if self._book.wishes:
             self._follow(self._call(self._book.wishes.popleft()))
@@ -110,7 +110,7 @@ class Caller:
         task.add_done_callback(lambda done: self._under_way.pop(done, None))
 
     def _call(self, wish: Wish) -> OpenCall:
-        handler = self._life.ingress.cache.schema.value.handler(wish.service, wish.handler)
+        handler = self._life.node.cache.schema.value.handler(wish.service, wish.handler)
         assert handler is not None, f"{wish.service}/{wish.handler} is registered"
         request = CallRequest(
             handler,
@@ -188,7 +188,7 @@ class Caller:
         due_ms = call.invocation.start_at_ms
         if due_ms is not None:
             name = call.invocation.argument.decode().split("/", 2)[2]
-            due = recorder.now() + (due_ms - self._life.ingress.clock.unix_ms()) / 1000
+            due = recorder.now() + (due_ms - self._life.node.clock.unix_ms()) / 1000
             recorder.add(TimerSet(recorder.now(), name, due))
 
     def _answered(self, call: OpenCall, outcome: Outcome) -> None:
@@ -200,7 +200,7 @@ class Caller:
             self._book.values[target.key] = text
 
 
-async def run(life: IngressLife, stage: Stage) -> None:
+async def run(life: NodeLife, stage: Stage) -> None:
     """Handle calls until the node ends. Open calls are completed even when no new ones start."""
     if stage.load is None:
         return

@@ -60,7 +60,7 @@ class NodeOptions:
     ] = 1
     processes: Annotated[
         int | None,
-        count("Processes on Linux. auto: under load one per core, up to 4.", None, 1, 64, "auto"),
+        count("Has no effect. To use further cores, set members.", None, 1, 64, "auto"),
     ] = None
     cluster_name: Annotated[
         str, text("Name of the cluster; nodes of another cluster are refused.")

@@ -47,10 +47,6 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
             "roles: name each role once",
         ),
         (
-            options.members == 1 or options.processes in (None, 1),
-            "members and processes both use further cores: set only one of them",
-        ),
-        (
             options.members == 1 or not MEMBER_ROLES.isdisjoint(options.roles),
             "members: further members need the role http-ingress, worker or log-server",
         ),

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import restate as sdk
 
-from restate_node.node.ingress.server import ingress_api
+from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.ingestion import stream as rules
 from restate_node.protocol.partition.commands import ingest
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -46,7 +46,7 @@ class Stream:
     def __init__(self, cluster: Cluster, name: str = "n1", producer: str = "p") -> None:
         machine = cluster._machines.find(name)
         assert machine.node is not None and machine.incarnation is not None
-        self.node, self.ingress = machine.node, ingress_api(machine.node.ingress_parts())
+        self.node, self.ingress = machine.node, ingress_api(machine.node)
         self.input: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.responses: list[pb.IngestionResponse] = []
         self.status: int | None = None

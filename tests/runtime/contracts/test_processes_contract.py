@@ -1,4 +1,4 @@
-"""What real and simulated `Processes` and `Coprocess` have in common."""
+"""The life of a child process, and what a real and a simulated `Coprocess` have in common."""
 
 from __future__ import annotations
 
@@ -11,25 +11,8 @@ from restate_node.runtime.ports import Swimlane, Unreachable
 from restate_node.runtime.processes import ProcessEnded
 from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.sockets.data_plane import DataPlane
-from restate_node.runtime.simulated.loop import simulate
-from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.runtime.simulated.processes import SimCoprocess, SimProcesses
-from tests.runtime.contracts import echo_child, seed_child
-
-
-def real(contract) -> None:
-    plane = DataPlane()
-    processes = RealProcesses(seed_child.__name__, None, 2, plane)
-    asyncio.run(asyncio.wait_for(contract(processes, plane), 60))
-
-
-def simulated(contract) -> None:
-    async def main(loop) -> None:
-        network, parent = SimNetwork(loop, Random(1)), loop.boot("n1")
-        processes = SimProcesses(loop, network, parent, seed_child.simulated, 2)
-        await loop.spawn(parent, contract(processes, network.transport(parent, "n1")))
-
-    simulate(1, main)
+from restate_node.runtime.simulated.processes import SimCoprocess
+from tests.runtime.contracts import echo_child, number_child
 
 
 class Inbox(asyncio.Queue):
@@ -42,12 +25,12 @@ class Inbox(asyncio.Queue):
         self.put_nowait(None)
 
 
-async def start(processes, transport, number, seed):
-    """Start a child, and check its seed over a connection that stays open."""
-    child, inbox = processes.start(number, seed), Inbox()
+async def start(processes, transport, number):
+    """Start a child, and check its number over a connection that stays open."""
+    child, inbox = processes.start(number), Inbox()
     running = asyncio.ensure_future(child.run())
     (await transport.connect(child.address, Swimlane.GENERAL, inbox)).send(b"?")
-    assert await inbox.get() == b"%d" % seed
+    assert await inbox.get() == b"%d" % number
     return child, running, inbox
 
 
@@ -57,25 +40,23 @@ async def stop(running, inbox) -> None:
     assert await inbox.get() is None
 
 
-@pytest.mark.parametrize("run", [real, simulated])
-def test_children_end_alone_and_have_successors(run) -> None:
+async def test_children_end_alone_and_have_successors() -> None:
     """Goal: the whole life of a child. Method: kill one of two, replace it, and stop both."""
-
-    async def contract(processes, transport) -> None:
-        child, running, inbox = await start(processes, transport, 1, seed=7)
-        _, sibling, siblings_inbox = await start(processes, transport, 2, seed=8)
+    transport = DataPlane()
+    processes = RealProcesses(number_child.__name__, None, 2, transport)
+    async with asyncio.timeout(120):
+        child, running, inbox = await start(processes, transport, 1)
+        _, sibling, siblings_inbox = await start(processes, transport, 2)
         child.kill()
         assert await running == "signal 9"
         assert await inbox.get() is None
         child.kill()
         with pytest.raises(Unreachable):
             await transport.connect(child.address, Swimlane.GENERAL, Inbox())
-        _, running, inbox = await start(processes, transport, 1, seed=9)
+        _, running, inbox = await start(processes, transport, 1)
         assert not sibling.done() and siblings_inbox.empty()
         await stop(running, inbox)
         await stop(sibling, siblings_inbox)
-
-    run(contract)
 
 
 @pytest.mark.parametrize(

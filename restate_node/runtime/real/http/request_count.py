@@ -6,17 +6,12 @@ admit requests in the same microsecond can exceed a limit by one each.
 
 from __future__ import annotations
 
-import math
 import mmap
 import os
 import sys
 from tempfile import TemporaryFile
-from time import monotonic
 from typing import Final
 
-BUSY_REQUESTS: Final = 8
-"""With fewer, one process answers sooner than two, because no request changes the process."""
-BUSY_S: Final = 1.0
 _SLOT_BYTES: Final = 8
 
 
@@ -44,19 +39,10 @@ class RequestCount:
         """`slots` comes from `create_slots`. Without it, the port has one process."""
         self._slots = [0] if slots is None else memoryview(mmap.mmap(slots, 0)).cast("q")
         self._process = process
-        self._busy_until_s = -math.inf
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether many requests are in progress, or were a moment ago."""
-        return sum(self._slots) >= BUSY_REQUESTS or monotonic() < self._busy_until_s
 
     def enter(self, requests_max: int) -> bool:
         """Count a request, unless the limit is reached."""
-        requests = sum(self._slots)
-        if requests >= BUSY_REQUESTS:
-            self._busy_until_s = monotonic() + BUSY_S
-        if requests >= requests_max:
+        if sum(self._slots) >= requests_max:
             return False
         self._slots[self._process] += 1
         return True

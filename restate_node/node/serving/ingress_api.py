@@ -1,15 +1,14 @@
-"""Builds the application and the HTTP server of the ingress, in any process of a node."""
+"""Builds the application and the HTTP server of the ingress from the parts of a node."""
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from restate_node.access.gate import Gate
-from restate_node.node.ingress.parts import IngressParts
+from restate_node.node.node import Node
 from restate_node.node.stop_times import StopTimes
-from restate_node.protocol.cluster_format import FormatNow
-from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.roles.http_ingress.answers import error_answer
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
@@ -33,68 +32,72 @@ RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 """The space in a record for the parts of an invocation besides its argument, mostly headers."""
 
 
-def ingress_api(parts: IngressParts, gate: Gate | None = None) -> Ingress:
-    """The ASGI application, by default behind the gate of the ingress port."""
-    live, options, rng = parts.live, parts.live.options, parts.rng
-    cluster_format = FormatNow(lambda: parts.cache.nodes.value)
-    record_limit = RecordLimit(options.bifrost.record_size_limit_bytes, cluster_format)
-    client = InvocationClient(parts.calls, parts.clock, rng, cluster_format)
+def ingress_api(node: Node, gate: Gate | None = None) -> Ingress:
+    """The application of a node that is ready, by default behind the gate of the ingress port."""
+    live, parts, rng = node.live, node.parts, node.ports.stream()
+    cluster_format, tracer = node.cluster_format, node.ports.tracer
+    client = InvocationClient(parts.calls, node.clock, rng, cluster_format)
 
     def fit_series(new: NodeOptions) -> None:
         client.keys.fit_to(new.worker.invoker.concurrent_invocations_limit)
 
-    fit_series(options)
+    fit_series(live.options)
     live.follow(fit_series)
 
     def body_bytes_max() -> int:
         """A body travels in one record, beside the headers that came with it."""
-        room_bytes = record_limit.bytes_max - RECORD_OVERHEAD_BYTES
+        room_bytes = node.record_limit.bytes_max - RECORD_OVERHEAD_BYTES
         return max(0, min(live.options.ingress.request_size_limit_bytes, room_bytes))
 
     ingestion = IngestionContext(
         options=lambda: live.options.ingress.ingestion_api,
-        metadata=parts.cache,
+        metadata=node.cache,
         handler_defaults=live.handler_defaults,
         calls=parts.calls,
-        memory=parts.memory,
-        clock=parts.clock,
+        memory=node.memory,
+        clock=node.clock,
         rng=rng,
         cluster_format=cluster_format,
         message_bytes_max=body_bytes_max,
-        no_room=parts.no_room,
+        no_room=node.disk_watch.no_room,
     )
     return Ingress(
-        parts.cache.schema,
+        node.cache.schema,
         client,
         live.handler_defaults,
         body_bytes_max,
-        parts.memory,
-        parts.no_room,
-        cut_off=parts.cut_off,
-        meters=parts.meters,
+        node.memory,
+        node.disk_watch.no_room,
+        cut_off=partial(cut_off, node),
+        meters=node.ports.meters,
         ingestion=IngestionService(ingestion),
-        spans=None if parts.tracer is None else RequestSpans(parts.tracer, rng, cluster_format),
+        spans=None if tracer is None else RequestSpans(tracer, rng, cluster_format),
         gate=gate or live.gates.ingress,
     )
 
 
+def cut_off(node: Node) -> str | None:
+    """Why clients should use another node, although this one takes calls."""
+    return node.parts.contact.cut_off() or node.parts.disk.failure()
+
+
 def ingress_server(
-    parts: IngressParts,
+    node: Node,
     address: ListenAddress | None,
     socket_path: Path | None = None,
     tls: TlsPort | None = None,
     sharing: PortSharing | None = None,
 ) -> HttpServer:
     """The server, with the arguments of `HttpServer`."""
-    ingress, options = ingress_api(parts), parts.live.options.ingress
+    ingress, options = ingress_api(node), node.live.options.ingress
     limits = HttpServerOptions(
         requests_max=options.concurrent_api_requests_limit,
         http2_streams_max=options.http2_max_concurrent_streams,
         keep_alive_ms=options.keep_alive_timeout_ms,
         ping_interval_ms=options.ping_interval_ms,
         ping_timeout_ms=options.ping_timeout_ms,
-        drain_s=StopTimes.of(parts.live.options).requests_s,
-        memory=parts.memory,
+        drain_s=StopTimes.of(node.live.options).requests_s,
+        memory=node.memory,
     )
     server = HttpServer(
         "ingress",
@@ -107,8 +110,8 @@ def ingress_server(
         tls=tls,
         sharing=sharing,
     )
-    parts.live.follow(lambda new: server.limit_requests(new.ingress.concurrent_api_requests_limit))
-    parts.meters.readers.append(lambda: _read_traffic(server))
+    node.live.follow(lambda new: server.limit_requests(new.ingress.concurrent_api_requests_limit))
+    node.ports.meters.readers.append(lambda: _read_traffic(server))
     return server
 
 
