@@ -33,6 +33,7 @@ NOUNS: Final = {
     "replicated-loglet": "Log servers and single loglets",
     "snapshots": "Snapshots of partitions",
     "schedules": "Handlers that the cluster calls at certain times",
+    "invocations": "Find calls of handlers, and act on one or on many",
     "storage": "The databases on the disks of the nodes",
     "sql": "Query nodes, logs and partitions with SQL",
     "why": "Decisions about a log or a partition, and what an invocation waits for",

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
+from urllib.request import Request, urlopen
 
 import pytest
 import restate
 from playwright.sync_api import Page, Route, expect
 
 from tests.page.shop import (
+    JSON,
     PEAR,
     WITHIN_S,
     call,
@@ -163,6 +166,30 @@ def test_a_filter_selects_what_is_cancelled(page: Page, node: NodeProcess) -> No
     see(page, "New rows wait")  # The list was drawn again, and the row has kept the focus.
     page.keyboard.press("Enter")
     expect(page.locator("h1")).to_contain_text("Cart/bulk-2/add")
+
+
+def test_an_action_takes_all_that_match(page: Page, node: NodeProcess) -> None:
+    """Goal: more than the 1,000 rows that the list can show, and not one that came later."""
+    with ThreadPoolExecutor(16) as callers:
+        list(callers.map(lambda _: send(node, "Cart/guest/count?delay=1h", 1), range(1001)))
+    visit(page, node, "invocations?service=Cart&key=guest")
+    press(page, "Kill…")
+    see(page, "This changes 1,001 invocations")
+    send(node, "Cart/guest/count?delay=1h", 1)
+    confirm(page, "Kill all")
+    eventually(lambda: scheduled_guests(node) == 1, WITHIN_S, "the later one is left")
+    page.reload()
+    press(page, "Kill…")
+    see(page, "This changes 1 invocation ")
+    confirm(page, "Kill all")
+    see(page, "No invocation matches")
+
+
+def scheduled_guests(node: NodeProcess) -> int:
+    query = "select count(*) as n from sys_invocation where target_service_key = 'guest'"
+    request = Request(f"{node.admin}/query", json.dumps({"query": query}).encode(), JSON)
+    with urlopen(request, timeout=WITHIN_S) as answer:
+        return json.load(answer)["rows"][0]["n"]
 
 
 def test_state_is_edited_in_its_scope(page: Page, node: NodeProcess) -> None:

@@ -23,6 +23,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from google.protobuf.empty_pb2 import Empty
@@ -291,7 +292,11 @@ class Cluster:
             )
 
     async def collect_from_any(
-        self, method: StreamMethod[Request, Response], request: Request, role: Role
+        self,
+        method: StreamMethod[Request, Response],
+        request: Request,
+        role: Role,
+        timeout_ms: int | None = None,
     ) -> list[Response]:
         """All responses of the first node of that role that can be reached. MUST be safe to repeat.
 
@@ -300,7 +305,7 @@ class Cluster:
         failures: list[CallFailed] = []
         for link in await self._candidates(role):
             try:
-                return await self._guarded(link, lambda at=link: at.collect(method, request))
+                return await self._guarded(link, partial(link.collect, method, request, timeout_ms))
             except CallFailed as failure:
                 if not failure.unreachable:
                     raise

@@ -122,12 +122,17 @@ class Link:
             return await call
 
     async def collect(
-        self, method: StreamMethod[Request, Response], request: Request
+        self,
+        method: StreamMethod[Request, Response],
+        request: Request,
+        timeout_ms: int | None = None,
     ) -> list[Response]:
         """All responses of a stream. Raises CallFailed, also if they are too large."""
         found: list[Response] = []
         left = COLLECTED_BYTES_MAX
-        async with self._calling(method, request, self._timeouts.request_ms) as stream:
+        async with self._calling(
+            method, request, timeout_ms or self._timeouts.request_ms
+        ) as stream:
             async for response in stream:
                 found.append(response)
                 left -= response.ByteSize()

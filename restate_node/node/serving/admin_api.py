@@ -10,19 +10,25 @@ from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
 from restate_node.roles.admin.rest.cluster import About
+from restate_node.roles.admin.rest.invocations import Invocations
 from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.runtime.asgi import AsgiApplication
+from restate_node.runtime.real.control_plane.application import SENDER
 from restate_node.types.options.node import NodeOptions
+
+OPERATOR_CHARACTERS_MAX = 128
+"""Of the name that `restatectl` claims: each invocation that it changes stores it."""
 
 
 def admin_api(node: Node) -> AsgiApplication:
@@ -46,7 +52,7 @@ def admin_api(node: Node) -> AsgiApplication:
             registry=registry,
             services=node.ports.services,
             patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
-            controls=InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format),
+            controls=_controls(node),
             schedules=schedule_control(node, node.ports.stream()),
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),
@@ -76,6 +82,21 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             admin_api=admin_api(node),
         )
     )
+
+
+def invocation_service(node: Node) -> InvocationService:
+    """The part of the admin API that `restatectl invocations` uses."""
+
+    def operator() -> str:
+        sender = SENDER.get()
+        return sender.user[:OPERATOR_CHARACTERS_MAX] or f"restatectl@{sender.address}"
+
+    invocations = Invocations(_controls(node), node.cache.schema)
+    return InvocationService(_query_engine(node), invocations, operator)
+
+
+def _controls(node: Node) -> InvocationControl:
+    return InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
 
 
 def _page_rule(options: NodeOptions) -> PageRule:

@@ -25,6 +25,7 @@ from restate_node.runtime.real.control_plane.application import SENDER, RequestS
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, UnaryHandler
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.execution.invocations import ACTED_ON_AT_ONCE_MAX
 from restate_node.types.messages.grpc_status import GrpcError
 
 READS: Final = re.compile(
@@ -34,7 +35,7 @@ READS: Final = re.compile(
 POLLED: Final = frozenset({"RetireNode"})
 """One command repeats these until the work is done. Only the first call gets an event."""
 POLL_PAUSE_S_MAX: Final = 5.0
-ITEMS_MAX: Final = 32
+ITEMS_MAX: Final = ACTED_ON_AT_ONCE_MAX
 DEPTH_MAX: Final = 4
 _SECRET: Final = re.compile(r"secret|token|password|credential")
 

@@ -22,6 +22,7 @@ from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddr
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
+from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.grpc.log_reading import LogReading
 from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
 from restate_node.roles.admin.grpc.repair_service import RepairService
@@ -62,6 +63,7 @@ from restate_node.wire.pb.methods import BackupSvc as BackupMethods
 from restate_node.wire.pb.methods import (
     ClusterCtrlSvc,
     DiagnosisSvc,
+    InvocationsSvc,
     MetadataProxySvc,
     MetadataServerSvc,
     NodeCtlSvc,
@@ -86,6 +88,8 @@ TIMEOUTS_MS: Final[Mapping[object, int]] = {
     OperatorSvc.ListSnapshots: LONG_TIMEOUT_MS,
     # Longer than the limit of a query, so that the client gets the error of the query.
     ClusterCtrlSvc.Query: 90_000,
+    InvocationsSvc.Query: 90_000,
+    InvocationsSvc.Act: LONG_TIMEOUT_MS,
     # For one snapshot or partition. The client sees the progress, and can disconnect.
     OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
     IntegrityMethods.VerifyPartition: 24 * 60 * 60 * 1000,
@@ -167,6 +171,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         rows += _late(ClusterCtrlSvc, QueryService, lambda: _admin(node).query_service)
         rows += _late(OperatorSvc, RetirementService, lambda: _admin(node).retirements)
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
+        rows += _late(InvocationsSvc, InvocationService, lambda: _invocations(node))
         rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
     return rows
 
@@ -256,6 +261,13 @@ def _integrity(node: Node) -> IntegritySvc:
 
 def _reasons(node: Node) -> InvocationReasons:
     return InvocationReasons(_running(node).calls, node.cache.schema)
+
+
+def _invocations(node: Node) -> InvocationService:
+    from restate_node.node.serving.admin_api import invocation_service  # not before it is needed
+
+    _running(node)
+    return invocation_service(node)
 
 
 def _schedules(node: Node) -> ScheduleService:

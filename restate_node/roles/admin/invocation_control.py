@@ -10,6 +10,8 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
+from xxhash import xxh3_128_intdigest
+
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
@@ -38,6 +40,8 @@ class ControlRequest:
     copy_entries: int = 0
     protocol_version: int | None = None
     by: str | None = None
+    once: bool = False
+    """For a restart: derive the new id, so that a repeated request finds what the first created."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +52,7 @@ class PinnedService:
     has_ended: bool
     deployment: str | None
     protocol_version: int | None
+    created_at_ms: int = 0
 
 
 class InvocationControl:
@@ -68,7 +73,7 @@ class InvocationControl:
         key = partition_key_of_id(request.invocation)
         new = None
         if request.control is Control.RESTART_AS_NEW:
-            new = raw_id(key, self._rng.getrandbits(_UUID_BITS))
+            new = raw_id(key, await self._new_uuid(request))
 
         def message(partition: PartitionId) -> ControlInvocation:
             fields = (
@@ -86,6 +91,13 @@ class InvocationControl:
 
         return await self._calls.call(key, message, Controlled)
 
+    async def _new_uuid(self, request: ControlRequest) -> int:
+        former = await self.standing_of(request.invocation) if request.once else None
+        if former is None:
+            return self._rng.getrandbits(_UUID_BITS)
+        # The time tells apart the invocations that an idempotency key gives one id after a purge.
+        return xxh3_128_intdigest(request.invocation + former.created_at_ms.to_bytes(8, "big"))
+
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None:
         """None for an unknown invocation. Raises Unanswered."""
         table: SqlTable = SYS_INVOCATION_STATUS
@@ -101,5 +113,6 @@ class InvocationControl:
                 values["status"] == "completed",
                 values["pinned_deployment_id"],
                 values["pinned_service_protocol_version"],
+                values["created_at"],
             )
         return None

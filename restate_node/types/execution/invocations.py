@@ -76,6 +76,11 @@ KILLED: Final = Failure(409, "killed")
 WORKFLOW_ALREADY_INVOKED: Final = Failure(409, "the workflow method was already invoked")
 NOT_FOUND: Final = Failure(404, "not found")
 NOT_READY: Final = Failure(470, "not ready")
+STOPPED_SQL: Final = """completion_failure in
+    ('[409] killed', '[409] canceled', '[409] cancelled', '[409] Canceled', '[409] Cancelled')"""
+"""Selects what was killed or cancelled, as the node and the SDKs spell it. Also in `status.js`."""
+ACTED_ON_AT_ONCE_MAX: Final = 32
+"""By one request of `restatectl`. The audit trail names them all."""
 
 
 class Origin(IntEnum):

@@ -12,6 +12,7 @@ from restate_node.wire.pb import (
     cluster_ctrl_pb2,
     diagnosis_pb2,
     integrity_pb2,
+    invocations_pb2,
     log_server_pb2,
     metadata_proxy_svc_pb2,
     metadata_server_svc_pb2,
@@ -176,6 +177,23 @@ class IntegritySvc:
         "RebuildReplica",
         integrity_pb2.RebuildReplicaRequest,
         integrity_pb2.RebuildReplicaResponse,
+    )
+
+
+class InvocationsSvc:
+    """`restate_node.invocations.InvocationsSvc`."""
+
+    Query: Final = StreamMethod(
+        "restate_node.invocations.InvocationsSvc",
+        "Query",
+        cluster_ctrl_pb2.QueryRequest,
+        cluster_ctrl_pb2.QueryResponse,
+    )
+    Act: Final = UnaryMethod(
+        "restate_node.invocations.InvocationsSvc",
+        "Act",
+        invocations_pb2.ActRequest,
+        invocations_pb2.ActResponse,
     )
 
 

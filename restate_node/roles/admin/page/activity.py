@@ -19,6 +19,7 @@ from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.runtime.ports import Clock
 from restate_node.types.execution.failure_texts import headline
+from restate_node.types.execution.invocations import STOPPED_SQL
 from restate_node.types.timestamps import moment_text
 
 Row: TypeAlias = dict[str, Any]
@@ -32,9 +33,6 @@ MESSAGE_CHARACTERS_MAX: Final = 200
 FRESH_S: Final = 1.5
 IDLE_FACTOR: Final = 4
 
-_STOPPED: Final = """completion_failure in
-    ('[409] killed', '[409] canceled', '[409] cancelled', '[409] Canceled', '[409] Cancelled')"""
-"""As the node and the SDKs spell it. `status.js` has the same list."""
 _COUNTS: Final = """
     select target_service_name as service, status, count(*) as count
     from sys_invocation group by target_service_name, status"""
@@ -79,13 +77,13 @@ class Activity:
         now_ms = self._clock.unix_ms()
         since = moment_text(now_ms - WINDOW_MS)
         counts = await self._rows(_COUNTS)
-        sql = _COMPLETIONS.format(stopped=_STOPPED, since=since, limit=COMPLETIONS_MAX)
+        sql = _COMPLETIONS.format(stopped=STOPPED_SQL, since=since, limit=COMPLETIONS_MAX)
         completions = await self._rows(sql)
         failures: list[Row] = []
         for condition in (
             "status in ('backing-off', 'paused')",
             f"status = 'completed' and completion_result = 'failure' and completed_at >= '{since}'"
-            f" and not {_STOPPED}",
+            f" and not {STOPPED_SQL}",
         ):
             sql = _FAILURES.format(condition=condition, limit=FAILURES_MAX)
             failures += failure_groups(await self._rows(sql))

@@ -4,7 +4,7 @@ PATCH  /invocations/{id}/cancel|kill|pause|purge|purge-journal
 PATCH  /invocations/{id}/resume[?deployment=latest|keep|dp_1…]
 PATCH  /invocations/{id}/restart-as-new[?from=3][&deployment=latest|keep|dp_1…]
 DELETE /invocations/{id}?mode=cancel|kill|purge      the old form: always 202
-POST   /internal/invocations_batch_operations/{action}   many at once, for Restate's web UI
+POST   /internal/invocations_batch_operations/{action}   many at once
 
 200 done    202 will be done    404 unknown    409 not in that state    410 its input is gone
 422 not possible for such a one    425 not begun yet    503 no leader answered: try again
@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import starmap
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias
 
 import msgspec
@@ -50,6 +51,17 @@ class Restarted(msgspec.Struct):
 class _Batch(msgspec.Struct):
     invocation_ids: list[str]
     deployment: str | None = None
+    once: bool = False
+    """A restart creates nothing if an earlier one with `once` has."""
+
+
+class Acted(NamedTuple):
+    """The result for one invocation of a batch."""
+
+    id: str
+    error: str | None = None
+    status: int = 200
+    new_id: str | None = None
 
 
 class _Action(NamedTuple):
@@ -77,6 +89,7 @@ _ACTIONS: Final = {
         (_FROM, _WHERE),
     ),
 }
+_NO_SUCH_ACTION: Final = "no such action: " + ", ".join(_ACTIONS)
 _BATCH_IDS_MAX: Final = 1000
 _BATCH_IN_FLIGHT_MAX: Final = 32
 _KEEP: Final = "keep"
@@ -140,11 +153,11 @@ class Invocations:
             AdminPath(
                 "POST",
                 f"{many}/{verb}",
-                partial(self._act_on_many, action.control),
+                partial(self._act_on_many, verb),
                 verb,
                 role=AccessRole.OPERATE,
             )
-            for verb, action in _ACTIONS.items()
+            for verb in _ACTIONS
         ]
         mode = Parameter("mode", Literal["cancel", "kill", "purge"], "The default is cancel")
         return [
@@ -176,32 +189,47 @@ class Invocations:
             return json_response(200, Restarted(_new_id(done)))
         return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
 
-    async def _act_on_many(self, control: Control, request: Request) -> Response:
+    async def _act_on_many(self, verb: str, request: Request) -> Response:
         """Each invocation succeeds or fails on its own."""
         batch = await read(request, _Batch)
         audit(request, *batch.invocation_ids)
         if len(batch.invocation_ids) > _BATCH_IDS_MAX:
             raise RequestRefused(400, f"send at most {_BATCH_IDS_MAX} invocations at once")
         options = {"deployment": batch.deployment} if batch.deployment else {}
-        slots = asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
+        wanted = [(text, options) for text in batch.invocation_ids]
+        succeeded: list[object] = []
+        failed: list[object] = []
+        for one in await self.act_on_each(verb, wanted, operator_of(request), once=batch.once):
+            if one.error is not None:
+                failed.append({"invocation_id": one.id, "error": one.error})
+            elif one.new_id is not None:
+                succeeded.append({"old_invocation_id": one.id, "new_invocation_id": one.new_id})
+            else:
+                succeeded.append(one.id)
+        audit(request, failed=len(failed))
+        return json_response(200, {"succeeded": succeeded, "failed": failed})
 
-        async def outcome(text: str) -> tuple[str, object]:
+    async def act_on_each(
+        self, verb: str, wanted: Sequence[tuple[str, _Options]], by: str, *, once: bool
+    ) -> list[Acted]:
+        """Act on ids with their query parameters. Raises ValueError for an unknown action."""
+        if verb not in _ACTIONS:
+            raise ValueError(_NO_SUCH_ACTION)
+        control, slots = _ACTIONS[verb].control, asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
+
+        async def act(text: str, options: _Options) -> Acted:
             try:
                 async with slots:
-                    done = await self._perform(control, text, options, operator_of(request))
+                    done = await self._perform(control, text, options, by, once=once)
             except RequestRefused as refused:
-                return "failed", {"invocation_id": text, "error": refused.message}
-            if control is Control.RESTART_AS_NEW:
-                return "succeeded", {"old_invocation_id": text, "new_invocation_id": _new_id(done)}
-            return "succeeded", text
+                return Acted(text, refused.message, refused.status)
+            return Acted(text, new_id=_new_id(done) if control is Control.RESTART_AS_NEW else None)
 
-        answer: dict[str, list[object]] = {"succeeded": [], "failed": []}
-        for kind, item in await asyncio.gather(*map(outcome, batch.invocation_ids)):
-            answer[kind].append(item)
-        audit(request, failed=len(answer["failed"]))
-        return json_response(200, answer)
+        return await asyncio.gather(*starmap(act, wanted))
 
-    async def _perform(self, control: Control, text: str, options: _Options, by: str) -> Controlled:
+    async def _perform(
+        self, control: Control, text: str, options: _Options, by: str, *, once: bool = False
+    ) -> Controlled:
         """Act on the invocation with this id. Raises RequestRefused."""
         invocation = _invocation(text)
         match control:
@@ -211,7 +239,7 @@ class Invocations:
                 wanted = await self._restarted(options, invocation)
             case _:
                 wanted = ControlRequest(control, invocation)
-        done = await self._control(replace(wanted, by=by))
+        done = await self._control(replace(wanted, by=by, once=once))
         if done.status is ControlStatus.NOT_FOUND:
             raise _unknown(invocation)
         if done.status in _REFUSED:
@@ -288,7 +316,7 @@ class Invocations:
 
 
 async def _no_action(_: Request) -> Response:
-    raise RequestRefused(404, "no such action: " + ", ".join(_ACTIONS))
+    raise RequestRefused(404, _NO_SUCH_ACTION)
 
 
 def _new_id(restarted: Controlled) -> str:

@@ -26,8 +26,9 @@ from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 class QueryService:
     """`ClusterCtrlSvc.Query`; errors are GrpcErrors."""
 
-    def __init__(self, engine: QueryEngine) -> None:
+    def __init__(self, engine: QueryEngine, form: ResultFormat = ResultFormat.ARROW) -> None:
         self._engine = engine
+        self._form = form
 
     async def query(self, request: messages.QueryRequest) -> AsyncGenerator[messages.QueryResponse]:
         missing: list[Missing] = []
@@ -45,7 +46,7 @@ class QueryService:
         yield messages.QueryResponse(encoded=last)
 
     def _chunks(self, sql: str, missing: list[Missing]) -> AsyncGenerator[bytes]:
-        return self._engine.query(sql, ResultFormat.ARROW, missing)
+        return self._engine.query(sql, self._form, missing)
 
 
 def _warnings(missing: list[Missing]) -> list[messages.QueryWarning]:

@@ -262,10 +262,10 @@ def test_standing_of_an_invocation() -> None:
             assert request.table == SYS_INVOCATION_STATUS.name
             if request.invocation != ID:
                 return Rows([], None)
-            return Rows([SYS_INVOCATION_STATUS.row(known | pinned)], None)
+            return Rows([SYS_INVOCATION_STATUS.row(known | pinned | {"created_at": 5})], None)
 
         world.hosts[2].fabric.router.serve(ReadRows, answer)
-        assert await control.standing_of(ID) == PinnedService("Greeter", True, "dp_1", 6)
+        assert await control.standing_of(ID) == PinnedService("Greeter", True, "dp_1", 6, 5)
         assert await control.standing_of(raw_id(1, 1)) is None
 
     control_world(scenario)

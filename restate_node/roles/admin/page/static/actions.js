@@ -1,16 +1,17 @@
 // Cancel, kill, pause, resume, restart and purge, each with a preview of what it will do.
 
 import { go, search, toInvocation } from "./address.js";
-import { query, request, sql, Unreachable } from "./api.js";
+import { all, query, request, sql } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
-import { count } from "./format.js";
+import { count, number } from "./format.js";
 import { deploymentOf, may, newerDeployment, serviceNamed } from "./session.js";
 import { invocationLink, statusBadge } from "./status.js";
 import { button, checkbox, notice, select, snippet, toast } from "./widgets.js";
 
 const REACHED_MAX = 100;
-const BULK_MAX = 1000;
+const BATCH_IDS = 100;
+const SELECTED_ROWS = 100_000; // Of one query: the page accepts answers of a limited size.
 const ACTIVE = ["ready", "running", "backing-off", "suspended"];
 export const UNFINISHED = [...ACTIVE, "paused", "pending", "scheduled"];
 
@@ -18,6 +19,9 @@ const RESTART = {
   verb: "Restart",
   path: "restart-as-new",
   statuses: ["completed"],
+  // A restart leaves a note on both invocations, so a new one has been restarted if it has two.
+  needed: sql`not coalesce(last_operation = 'restart-as-new' and (restarted_from is null
+    or operations_json like '%"restart-as-new"%"restart-as-new"%'), false)`,
   done: "This is the new invocation.",
   effect: "A new invocation starts with the same input, on the newest deployment.",
 };
@@ -47,6 +51,7 @@ const ACTIONS = [
     verb: "Cancel",
     path: "cancel",
     statuses: UNFINISHED,
+    needed: sql`coalesce(last_operation, '') <> 'cancel'`,
     reachesCalls: true,
     done: "Cancellation sent. The status changes when the handler has ended.",
     effect: "The handler gets an error and can undo its work. If it has not begun, it never will.",
@@ -202,47 +207,68 @@ export const bulkButtons = (rows, condition) =>
       button(`${action.verb}…`, () => confirmBulk(action, condition), { class: "small" }),
   );
 
+/** The ids that match now, and the newest rows as examples. */
+async function selection(where) {
+  const ids = [];
+  for (let rows = null; !rows || rows.length === SELECTED_ROWS; ) {
+    rows = await query(sql`select id from sys_invocation
+      where ${where} and id > ${ids.at(-1) ?? ""} order by id limit ${SELECTED_ROWS}`);
+    for (const { id } of rows) ids.push(id);
+  }
+  const examples = await query(sql`select id, target, status, completion_result,
+    left(completion_failure, 20) as completion_failure from sys_invocation
+    where ${where} order by created_at desc limit 3`);
+  return { ids, examples };
+}
+
+/** Returns the refusals. With `once`, the node restarts no invocation twice. */
+async function performOnMany(action, ids, moves) {
+  const post = (path, more) =>
+    request("POST", `internal/invocations_batch_operations/${path}`, {
+      invocation_ids: ids,
+      ...more,
+    });
+  if (moves && !action.statuses.includes("paused")) await post("pause");
+  return (await post(action.path, { once: true, deployment: moves ? "latest" : null })).failed;
+}
+
 function confirmBulk(action, condition) {
-  const where = sql`${condition} and status in ${action.statuses}`;
-  const [form, tried, errors] = [{}, new Set(), []];
+  const where = all(condition, sql`status in ${action.statuses}`, action.needed);
+  const [form, refusals] = [{}, []];
+  let sent = 0; // A second click continues here.
   openDialog({
     title: `${action.verb}: all that match`,
     verb: `${action.verb.split(" ")[0]} all`,
     isDangerous: action.isDangerous,
-    preview: () =>
-      query(sql`select id, target, status, completion_result,
-      left(completion_failure, 20) as completion_failure from sys_invocation
-      where ${where} order by created_at desc limit ${BULK_MAX}`),
-    render: (rows) => [
-      snippet(String(where)),
+    preview: () => selection(where),
+    render: ({ ids, examples }) => [
+      snippet(String(condition)),
       h(
         "p",
         "This changes ",
-        h("strong", count(rows.length, "invocation")),
-        rows.length === BULK_MAX && " (the newest; there may be more)",
+        h("strong", count(ids.length, "invocation")),
         action.reachesCalls && " and the calls that they wait for",
-        ". For example:",
+        ". ",
+        action.needed && "It skips those that had this action before. ",
+        ids.length > 0 && "For example:",
       ),
-      listOf(rows.slice(0, 3)),
+      listOf(examples),
       effectOf(action),
       action.path === "resume" && checkbox("Move them to the newest deployment", form, "moves"),
       form.moves && mismatchNotice(),
-      tried.size > 0 && h("p", `${tried.size} of ${rows.length} sent. Close stops the rest.`),
+      sent > 0 && h("p", `${number(sent)} of ${number(ids.length)} sent. Close stops the rest.`),
     ],
-    async act(rows) {
+    async act({ ids }) {
       const shown = document.querySelector("dialog");
-      // A second click must not restart or cancel an invocation twice.
-      for (const row of rows.filter(({ id }) => !tried.has(id))) {
-        if (!shown.open) break;
-        tried.add(row.id);
-        await perform(action, row, { deployment: form.moves ? "latest" : null }).catch((error) => {
-          if (error instanceof Unreachable) throw error;
-          errors.push(error);
-        });
+      while (sent < ids.length && shown.open) {
+        const batch = ids.slice(sent, sent + BATCH_IDS);
+        refusals.push(...(await performOnMany(action, batch, form.moves)));
+        sent += batch.length;
         redraw();
       }
-      if (errors.length) throw new Error(`${errors.length} refused, such as: ${errors[0].message}`);
-      toast(`${action.verb}: sent to ${count(tried.size, "invocation")}.`);
+      if (refusals.length)
+        throw new Error(`${number(refusals.length)} refused, such as: ${refusals[0].error}`);
+      toast(`${action.verb}: sent to ${count(sent, "invocation")}.`);
     },
   });
 }

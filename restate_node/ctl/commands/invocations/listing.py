@@ -1,0 +1,81 @@
+"""`restatectl invocations list`, and the table that the actions show before they ask."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime
+from operator import methodcaller
+from typing import Annotated, Any, Final
+
+import typer
+
+from restate_node.ctl.command import Session, command, part
+from restate_node.ctl.commands.invocations.selection import FAILURE, Filter, Row, filtered, query
+from restate_node.ctl.output.columns import Column, Columns, Moment
+from restate_node.ctl.output.render import Report, notes
+from restate_node.types.execution.invocations import STOPPED_SQL
+from restate_node.types.execution.schedules import unix_ms_of
+
+FAILURE_CHARACTERS_MAX: Final = 1000
+SHOWN_CHARACTERS_MAX: Final = 80
+
+_SELECTED: Final = f"""id, target, scope, created_at, pinned_deployment_id, restarted_from,
+    case when status <> 'completed' then status when completion_result = 'success' then 'succeeded'
+        when {STOPPED_SQL} then 'stopped' else 'failed' end as state,
+    left({FAILURE}, {FAILURE_CHARACTERS_MAX}) as failure"""
+
+
+def _value(column: str) -> Callable[[Row], Any]:
+    return methodcaller("get", column)
+
+
+def _created(row: Row) -> Moment:
+    return Moment(unix_ms_of(datetime.fromisoformat(row["created_at"])))
+
+
+def _first_line(failure: str) -> str:
+    line = failure.partition("\n")[0]
+    return line if len(line) <= SHOWN_CHARACTERS_MAX else f"{line[: SHOWN_CHARACTERS_MAX - 1]}…"
+
+
+COLUMNS: Final = Columns[Row](
+    Column("ID", "id", _value("id")),
+    Column("TARGET", "target", _value("target")),
+    Column("", "scope", _value("scope")),
+    Column("STATUS", "status", _value("state")),
+    Column("CREATED", "created_at", _created),
+    Column("", "deployment", _value("pinned_deployment_id")),
+    Column("", "restarted_from", _value("restarted_from")),
+    Column("FAILURE", "failure", _value("failure"), _first_line),
+)
+
+app = part()
+
+
+@command(app, "list", COLUMNS)
+@filtered
+async def list_invocations(
+    session: Session,
+    chosen: Filter,
+    limit: Annotated[int, typer.Option(min=1, help="Show at most this many.")] = 50,
+) -> Report:
+    """The invocations that match, the newest first.
+
+    Example:
+      restatectl invocations list --service Order --status failed
+
+    JSON:
+      {"invocations": [{{columns}}], "has_more"}
+    """
+    rows = await newest(session, chosen.condition(session.times.now_ms), limit + 1)
+    rows, has_more = rows[:limit], len(rows) > limit
+    table = COLUMNS.table(rows, session.times) if rows else "No invocation matches."
+    more = ["More invocations match: raise --limit, or add a filter."] if has_more else []
+    document = {"invocations": COLUMNS.documents(rows), "has_more": has_more}
+    return Report(document, (table, *notes(more)))
+
+
+async def newest(session: Session, condition: str, rows_max: int) -> list[Row]:
+    """Rows for `COLUMNS`."""
+    order = f"order by created_at desc, id limit {rows_max}"
+    return await query(session, f"select {_SELECTED} from sys_invocation where {condition} {order}")
