@@ -1,8 +1,12 @@
 """The server of a Restate cluster in Python: durable execution on a replicated log."""
 
 import sys
+from typing import TYPE_CHECKING, Any
 
 from restate_node.former_paths import FormerPaths
+
+if TYPE_CHECKING:
+    from restate_node.embedding import embedded as embedded
 
 __version__ = "0.4.0"
 
@@ -25,6 +29,15 @@ def version_line(program: str) -> str:
     python = ".".join(map(str, sys.version_info[:3]))
     python += " with PGO" if is_python_optimized() else " without PGO"
     return f"{program} {__version__} (compatible with Restate {RESTATE_VERSION}, Python {python})\n"
+
+
+def __getattr__(name: str) -> Any:
+    """Import `embedded` at its first use: nodes and commands do not need it."""
+    if name != "embedded":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from restate_node.embedding import embedded
+
+    return embedded
 
 
 sys.meta_path.append(FormerPaths())

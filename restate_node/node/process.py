@@ -15,7 +15,7 @@ import random
 import signal
 import sys
 import tempfile
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -82,6 +82,7 @@ from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.front import Front, FrontOptions
 from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
+from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
 from restate_node.types.data_format import NewerFormat
@@ -120,10 +121,17 @@ class StartError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class _Milestones:
-    """The last steps of a start, in their order."""
+class Hosting:
+    """What a process puts around its node. The events are the last steps of the start."""
 
-    has_keys: asyncio.Event
+    data_plane: DataPlane
+    security: PortSecurity
+    addresses: dict[str, ListenAddress]
+    """The TCP ports to open."""
+    sockets: Mapping[str, Path]
+    file: ConfigFile | None = None
+    ends_with_terminal: bool = False
+    further: RealProcesses | None = None
     listening: asyncio.Event = field(default_factory=asyncio.Event)
     serving: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -152,26 +160,41 @@ async def run_process(
         node.members = supervise(node, further, members)
     if options.checks_tokens:
         node.live.apply(settings)
-    reached = _Milestones(_keep_reloading(node, file, ends_with_terminal))
-    report_readiness(ServiceManager(os.environ), node.tasks, reached.listening)
-    watchdog = watch_process(
-        node.tasks, node.ports.meters, node.live, security, members.first_bytes, reached.serving
-    )
-    security.warn_if_open(node.live)
-    node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(node.ports.meters))
     with ExitStack() as resources:
         sockets = unix_sockets(options, resources)
-        await serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
-        _stop_on_signals(node)
-        keep_diagnosing(node, security, addresses, watchdog)
-        opening = _serve_clients(node, addresses, sockets, security, reached, further)
-        node.tasks.spawn(TaskKind.BOOT, "client ports", opening)
-        cause = await node.run()
+        hosting = Hosting(
+            data_plane, security, addresses, sockets, file, ends_with_terminal, further
+        )
+        return exit_code(await host_node(node, hosting), options.log_format)
+
+
+async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
+    """Run the node with its servers and signals, until it stops. Raises StartError."""
+    security, addresses, meters = hosting.security, hosting.addresses, node.ports.meters
+    has_keys = _keep_reloading(node, hosting.file, hosting.ends_with_terminal)
+    report_readiness(ServiceManager(os.environ), node.tasks, hosting.listening)
+    watchdog = watch_process(
+        node.tasks, meters, node.live, security, node.ports.memory_bytes, hosting.serving
+    )
+    security.warn_if_open(node.live)
+    node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(meters))
+    await serve_fabric_port(
+        node, hosting.data_plane, addresses, hosting.sockets, security, watchdog
+    )
+    _stop_on_signals(node)
+    keep_diagnosing(node, security, addresses, watchdog)
+    node.tasks.spawn(TaskKind.BOOT, "client ports", _serve_clients(node, hosting, has_keys))
+    cause = await node.run()
     watchdog.stop()
-    return exit_code(cause, options.log_format)
+    return cause
 
 
-def build_node(options: NodeOptions, data_plane: DataPlane, memory_bytes: int) -> Node:
+def build_node(
+    options: NodeOptions,
+    data_plane: DataPlane,
+    memory_bytes: int,
+    around_services: Callable[[ServiceTransport], ServiceTransport] = lambda services: services,
+) -> Node:
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
     shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
@@ -193,7 +216,7 @@ def build_node(options: NodeOptions, data_plane: DataPlane, memory_bytes: int) -
         disk=disk,
         rng=rng,
         objects=objects,
-        services=services,
+        services=services and around_services(services),
         memory_bytes=memory_bytes,
         meters=meters,
         tracer=open_tracer(options),
@@ -262,7 +285,7 @@ async def serve_fabric_port(
         is_admitted=admission,
     )
     front = Front(
-        addresses["fabric"],
+        addresses.get("fabric"),
         data_plane.accept_connection,
         control_plane.accept,
         FrontOptions(unidentified_max=min(FrontOptions().unidentified_max, slots_max)),
@@ -277,14 +300,7 @@ async def serve_fabric_port(
     return plain
 
 
-async def _serve_clients(
-    node: Node,
-    addresses: dict[str, ListenAddress],
-    sockets: Mapping[str, Path],
-    security: PortSecurity,
-    reached: _Milestones,
-    further: RealProcesses | None,
-) -> None:
+async def _serve_clients(node: Node, hosting: Hosting, has_keys: asyncio.Event) -> None:
     """Open the ports for clients when the node is ready: earlier, they could only reject requests.
     Log that the node is ready when they listen.
     """
@@ -292,9 +308,13 @@ async def _serve_clients(
     structlog.contextvars.bind_contextvars(node=str(node.cache.me))
     if node.members is not None:
         await node.members.start(node.parts)
-    await reached.has_keys.wait()
+    await has_keys.wait()
+    addresses, sockets, security = hosting.addresses, hosting.sockets, hosting.security
     servers: list[HttpServer] = []
-    builders = {"admin": admin_server, "ingress": partial(main_ingress_server, further=further)}
+    builders = {
+        "admin": admin_server,
+        "ingress": partial(main_ingress_server, further=hosting.further),
+    }
     for name, build in builders.items():
         if name in addresses:
             server = build(node, addresses[name], sockets.get(name), security.clients_port(name))
@@ -302,10 +322,11 @@ async def _serve_clients(
             servers.append(server)
     for server in servers:
         await server.started.wait()
-    reached.listening.set()
+    hosting.listening.set()
     await _announce(node, addresses, security.open_ports(addresses, node.live.options))
-    reached.serving.set()
-    await import_late_parts(node)
+    hosting.serving.set()
+    if addresses:  # A node without ports rarely needs them, and they take memory.
+        await import_late_parts(node)
 
 
 async def import_late_parts(node: Node) -> None:
@@ -449,22 +470,24 @@ def _check_free(name: str, address: ListenAddress) -> None:
 
 
 def unix_sockets(options: NodeOptions, resources: ExitStack) -> dict[str, Path]:
-    """The unix socket of each port. Empty if the node listens on TCP only.
-
-    Below `<base-dir>/<node-name>`, or in a temporary directory if that path is too long for the
-    kernel. A container with a read-only root may have none, so it is made only then.
-    """
+    """The unix socket of each port. Empty if the node listens on TCP only. Raises StartError."""
     if options.listen_mode is ListenMode.TCP:
         return {}
-    names = {name: f"{name}.sock" for name in ("fabric", "admin", "ingress")}
-    directory = (Path(options.base_dir) / str(options.node_name)).absolute()
-    if max(len(os.fsencode(directory / name)) for name in names.values()) > SOCKET_PATH_BYTES_MAX:
-        try:
-            made = resources.enter_context(tempfile.TemporaryDirectory(prefix="restate-"))
-        except OSError as error:
-            raise StartError(
-                f"the sockets of this node need a path shorter than {directory}, or a temporary "
-                f"directory ({error.strerror}): shorten base-dir, or set TMPDIR to a writable one"
-            ) from None
-        directory = Path(made)
-    return {name: directory / file for name, file in names.items()}
+    directory = socket_directory(Path(options.base_dir) / str(options.node_name), resources)
+    return {name: directory / f"{name}.sock" for name in ("fabric", "admin", "ingress")}
+
+
+def socket_directory(data_directory: Path, resources: ExitStack) -> Path:
+    """The data directory, or a temporary one if that path is too long for the kernel. A container
+    with a read-only root may have none, so it is made only then. Raises StartError.
+    """
+    directory = data_directory.absolute()
+    if len(os.fsencode(directory / "ingress.sock")) <= SOCKET_PATH_BYTES_MAX:
+        return directory
+    try:
+        return Path(resources.enter_context(tempfile.TemporaryDirectory(prefix="restate-")))
+    except OSError as error:
+        raise StartError(
+            f"the sockets of this node need a path shorter than {directory}, or a temporary "
+            f"directory ({error.strerror}): shorten base-dir, or set TMPDIR to a writable one"
+        ) from None

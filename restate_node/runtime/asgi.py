@@ -20,3 +20,7 @@ WHOLE_BODY: Final = "restate.whole_body"
 completely. An application that takes it from there needs no timeout. `receive` returns the same
 bytes, and applications must also work without the key.
 """
+TICKET: Final = "restate.ticket"
+"""The link of an embedded node adds this key to a scope: the bytes that identify a call, also when
+it is repeated. Clients of a port cannot set it.
+"""

@@ -12,12 +12,11 @@ survive this, unlike in a real process. A test that relies on their loss must cl
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeAlias
-from urllib.parse import unquote
 
 from restate_node.runtime.asgi import Message
+from restate_node.runtime.asgi_calls import request_scope, response_headers, why_no_application
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerGone, ServiceCall
 from restate_node.testing.errors import NotPossible
@@ -32,18 +31,8 @@ INVOCATION: Final = "application/vnd.restate.invocation"
 
 def check_application(given: object) -> None:
     """Raise NotPossible if the object cannot be called as an ASGI application."""
-    advice = "use what `restate.app([…])` of the SDK returns"
-    if inspect.ismodule(given):
-        name = given.__name__
-        raise NotPossible(f"{name} is a module, not an application: {advice}, as in app={name}.app")
-    if not callable(given):
-        raise NotPossible(f"{given!r} is not an application: {advice}")
-    try:
-        inspect.signature(given).bind("scope", "receive", "send")
-    except TypeError:
-        raise NotPossible(f"{given!r} is not an ASGI application: {advice}") from None
-    except ValueError:
-        return  # its signature is unknown
+    if (reason := why_no_application(given)) is not None:
+        raise NotPossible(reason)
 
 
 class ServiceCrashed(Exception):
@@ -115,23 +104,8 @@ class AsgiRequest:
         self._is_read = False
 
     def scope(self) -> Message:
-        path, _, query = self._call.head.path.partition("?")
-        headers = [(name.encode(), value.encode()) for name, value in self._call.head.headers]
-        return {
-            "type": "http",
-            "asgi": {"version": "3.0", "spec_version": "2.3"},
-            "http_version": "2",
-            "method": self._call.head.method,
-            "scheme": "http",
-            "path": unquote(path),
-            "raw_path": path.encode(),
-            "query_string": query.encode(),
-            "root_path": "",
-            "headers": headers,
-            "client": None,
-            "server": None,
-            "extensions": {},
-        }
+        head = self._call.head
+        return request_scope(head.method, head.path, head.headers)
 
     async def receive(self) -> Message:
         """Cancellation is safe: no data is lost."""
@@ -158,10 +132,7 @@ class AsgiRequest:
                 pass
 
     def _start(self, message: Message) -> None:
-        headers = tuple(
-            (bytes(name).decode("latin-1").lower(), bytes(value).decode("latin-1"))
-            for name, value in message.get("headers", ())
-        )
+        headers = response_headers(message)
         if not dict(headers).get("content-type", "").startswith(INVOCATION):
             self.shift = None
         self._call.start(message["status"], headers)

@@ -9,7 +9,6 @@ for release 0.3.0, which returned JSON values, so it gets a dictionary that also
 
 from __future__ import annotations
 
-import inspect
 import json
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,6 +16,8 @@ from typing import Any, Final, cast
 
 import msgspec
 from pydantic import BaseModel, TypeAdapter
+
+from restate_node.runtime.asgi_calls import endpoint_of
 
 JSON: Final = "application/json"
 _ANY: Final = TypeAdapter[Any](Any)
@@ -101,11 +102,8 @@ class Returned(dict[str, Any]):
 
 
 def serdes_in(application: object, service: str, handler: str) -> Any:
-    """The `HandlerIO` of a handler, or None. `restate.app` returns a closure over its services."""
-    if not inspect.isfunction(application):
-        return None
-    endpoint = inspect.getclosurevars(application).nonlocals.get("endpoint")
-    found = getattr(endpoint, "services", {}).get(service)
+    """The `HandlerIO` of a handler, or None."""
+    found = getattr(endpoint_of(application), "services", {}).get(service)
     return getattr(getattr(found, "handlers", {}).get(handler), "handler_io", None)
 
 

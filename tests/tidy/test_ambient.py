@@ -25,6 +25,7 @@ TASK_EXCEPTIONS = {
     "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
     "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",
+    "restate_node/embedding/kept_link.py": "in an application: its tasks end with the link",
 }
 
 AMBIENT = re.compile(
@@ -41,6 +42,8 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
+    "restate_node/embedding/block.py": "in an application: the time at which it loaded its code",
+    "restate_node/embedding/client.py": "in an application: it draws the tickets of calls",
 }
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
@@ -50,6 +53,8 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/roles/admin/sql/query_child.py": "a program of its own, which has no loop",
     "restate_node/runtime/telemetry.py": "it logs the exceptions of all threads",
     "restate_node/sim/__main__.py": "it runs several simulations side by side",
+    "restate_node/embedding/blocking.py": "an application without a loop gets one in a thread",
+    "restate_node/embedding/sigterm.py": "only the main thread can handle signals",
 }
 
 OWNERS = {

@@ -310,9 +310,9 @@ class Ingress:
         limit_key = request.limit_key(path.scope)
         if path.scope is not None and not self._client.has_scopes:
             raise Refused(503, NOT_UPGRADED)
-        headers = request.passed_on()
+        headers, scope, ticket = request.passed_on(), path.scope, request.ticket
         return CallRequest(
-            handler, path.key, b"", headers, idempotency_key, delay_ms, path.scope, limit_key
+            handler, path.key, b"", headers, idempotency_key, delay_ms, scope, limit_key, ticket
         )
 
     def _invocation(

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl
 from restate_node.access.gate import Visit
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
-from restate_node.runtime.asgi import WHOLE_BODY, Receive, Scope
+from restate_node.runtime.asgi import TICKET, WHOLE_BODY, Receive, Scope
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.access import CALLER_HEADER
 from restate_node.types.durations import parse_duration_ms
@@ -84,6 +84,10 @@ class IngressRequest:
     @property
     def client(self) -> tuple[str, int] | None:
         return self._scope.get("client")
+
+    @property
+    def ticket(self) -> bytes | None:
+        return self._scope.get(TICKET)
 
     @property
     def content_type(self) -> str | None:

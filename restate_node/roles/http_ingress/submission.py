@@ -5,7 +5,8 @@
 
 The id makes repetition safe. It is computed from the workflow key or the idempotency key, if there
 is one. So two clients, or two requests of one client, refer to the same invocation. Otherwise the
-id is random, and chosen once per request.
+id is random, and chosen once per request:
+by this node, or by the ticket of an embedded application.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.piece_window import PieceWindow
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Feature
+from restate_node.types.embedding import SERIES_BYTES
 from restate_node.types.execution.invocations import (
     Header,
     Invocation,
@@ -62,6 +64,7 @@ from restate_node.types.messages.invocations import (
     Submitted,
 )
 from restate_node.types.messages.processors import Proposed
+from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.wire import journal_codec
 
 MEMORY_TIMEOUT_S: Final = 60.0
@@ -84,6 +87,8 @@ class CallRequest(msgspec.Struct, frozen=True, gc=False):
     scope: str | None = None
     """Only if `InvocationClient.has_scopes`."""
     limit_key: str | None = None
+    ticket: bytes | None = None
+    """Replaces the random numbers of this node, so that the client can repeat the request."""
 
 
 class PieceReader(Protocol):
@@ -124,8 +129,13 @@ class InvocationClient:
             handler.kind, handler.service, handler.handler, request.key or "", request.scope
         )
         now_ms = self._clock.unix_ms()
+        if request.ticket is None:
+            number = self._id_of(target, request.idempotency_key)
+            seed = self._rng.getrandbits(_SEED_BITS)
+        else:
+            number, seed = _of_ticket(target, request.idempotency_key, request.ticket)
         return Invocation(
-            id=self._id_of(target, request.idempotency_key),
+            id=number,
             target=target,
             argument=request.argument,
             headers=request.headers,
@@ -133,7 +143,7 @@ class InvocationClient:
             start_at_ms=None if request.delay_ms is None else now_ms + request.delay_ms,
             retention=handler.retention(),
             created_at_ms=now_ms,
-            random_seed=self._rng.getrandbits(_SEED_BITS),
+            random_seed=seed,
             limit_key=request.limit_key,
         )
 
@@ -322,6 +332,16 @@ class InvocationClient:
         is_bound = target.kind.is_keyed or target.scope is not None
         key = target.partition_key(None, 0) if is_bound else self.keys.next(target.service)
         return raw_id(key, self._rng.getrandbits(_UUID_BITS))
+
+
+def _of_ticket(
+    target: Target, idempotency_key: str | None, ticket: bytes
+) -> tuple[RawInvocationId, int]:
+    """The id and the random seed of a call with a ticket."""
+    series = int.from_bytes(ticket[:SERIES_BYTES]) % SERVICE_BUCKETS
+    uuid, seed = divmod(int.from_bytes(ticket[SERIES_BYTES:]), 1 << _SEED_BITS)
+    known = known_id(target, idempotency_key)
+    return known or raw_id(target.partition_key(None, series), uuid), seed
 
 
 def known_id(target: Target, idempotency_key: str | None) -> RawInvocationId | None:

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from base64 import b64decode
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, cast
 
 import pytest
 import zstandard
 
+from restate_node.runtime.real.link.connection import LinkConnection
+from restate_node.runtime.real.link.stream import LinkStream, StreamBroken
+from restate_node.runtime.real.link.transport import LinkTransport
 from restate_node.runtime.real.services.function_clients import LambdaOptions
 from restate_node.runtime.real.services.functions import LambdaTransport
 from restate_node.runtime.real.services.transport import RealServiceTransport
@@ -26,6 +30,7 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerGone, ServiceCall, SimServices
+from restate_node.types.embedding import APPLICATION_URI
 from tests.runtime.function_api import answer, function_api
 from tests.runtime.service_servers import ServerPlan, http1_server, http2_server
 
@@ -134,6 +139,48 @@ async def simulated_site() -> AsyncIterator[Site]:
     await transport.close()
 
 
+class LinkServiceCall:
+    """A service's view of a stream of a link."""
+
+    def __init__(self, stream: LinkStream) -> None:
+        self.head = RequestHead(*stream.head)
+        self.send, self.drained = stream.send, stream.drained
+        self._stream = stream
+
+    async def receive(self) -> bytes:
+        try:
+            return await self._stream.receive()
+        except StreamBroken:
+            raise CallerGone from None
+
+    def start(self, status: int, headers: Headers = ()) -> None:
+        self._stream.start(status, headers)
+
+
+@asynccontextmanager
+async def link_site() -> AsyncIterator[Site]:
+    services, loop, tasks = Services(), asyncio.get_running_loop(), set[asyncio.Task[None]]()
+
+    async def serve(stream: LinkStream) -> None:
+        with suppress(CallerGone, RuntimeError):
+            await services.serve(cast("ServiceCall", LinkServiceCall(stream)))
+            stream.finish()
+            await stream.drained()
+        stream.abort()
+
+    def new_link() -> LinkConnection:
+        return LinkConnection(lambda _, stream: tasks.add(loop.create_task(serve(stream))))
+
+    ends = [await loop.create_unix_connection(new_link, sock=end) for end in socket.socketpair()]
+    (_, near), (_, far) = ends
+    transport, address = LinkTransport(Unsigned(), [near]), EndpointAddress(APPLICATION_URI)
+    yield Site(transport, address, address, services)
+    await transport.close()
+    far.close()
+    services.let_go.set()
+    await asyncio.gather(asyncio.sleep(0), *tasks)
+
+
 class FunctionServiceCall:
     """A service's view of a Lambda event."""
 
@@ -188,7 +235,8 @@ CONNECTED_SITES = [http2_site, http1_site, simulated_site]
 """The sites that notice at once that no service is listening."""
 SITES = [
     *CONNECTED_SITES,
+    link_site,
     # The AWS library starts slowly: half a second per test.
     pytest.param(function_site, marks=pytest.mark.slow),
 ]
-DUPLEX_SITES = [http2_site, simulated_site]
+DUPLEX_SITES = [http2_site, simulated_site, link_site]

@@ -1,4 +1,4 @@
-"""The contract of every service transport: over sockets and in the simulator."""
+"""The contract of every service transport: over sockets, over links, and in the simulator."""
 
 from __future__ import annotations
 

@@ -432,6 +432,21 @@ class DataPlane:
         return connection
 
 
+class LonePlane(DataPlane):
+    """For a node without a port. It reaches only itself, which it needs until it has its id."""
+
+    def __init__(self, own_address: str) -> None:
+        super().__init__()
+        self._own_address = own_address
+
+    async def _open(self, address: str, factory: Callable[[], asyncio.Protocol]) -> None:
+        if address != self._own_address:
+            raise ValueError("this node has no port, and talks to no other")
+        near, far = socket.socketpair()
+        await self.accept_socket(far)
+        await asyncio.get_running_loop().create_unix_connection(factory, sock=near)
+
+
 def _peer_name(transport: asyncio.Transport) -> str:
     name: object = transport.get_extra_info("peername")
     if isinstance(name, tuple):

@@ -1,0 +1,85 @@
+"""The SDK's typed client, with the link in the place of its HTTP client.
+
+Each call carries a ticket, from which the node derives the id of its invocation. So the link can
+repeat a call after the node's death, and it is the same invocation. Unlike an idempotency key, a
+ticket also works for workflows, and for handlers that keep no outcome.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from restate_node.embedding.errors import EmbeddingError
+from restate_node.embedding.kept_link import KeptLink
+from restate_node.runtime.asgi_calls import endpoint_of
+from restate_node.types.embedding import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
+
+if TYPE_CHECKING:
+    from restate import RestateClient
+
+SERIES_CALLS: Final = 64
+"""So many calls in a row prefer one partition, and share its writes."""
+PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
+
+
+@dataclass(frozen=True, slots=True)
+class IngressAnswer:
+    """What the SDK reads from a response of its HTTP client."""
+
+    status_code: int
+    content: bytes
+
+    @property
+    def reason_phrase(self) -> str:
+        return PHRASES.get(self.status_code, "")
+
+    @property
+    def text(self) -> str:
+        return self.content.decode(errors="replace")
+
+
+class LinkedIngress:
+    """Makes requests to the ingress of the node."""
+
+    def __init__(self, link: KeptLink) -> None:
+        self._link = link
+        self._count = 0
+        self._series = b""
+
+    async def post(self, path: str, headers: Mapping[str, str], content: bytes) -> IngressAnswer:
+        """What the SDK calls on its HTTP client."""
+        return await self.request("POST", path, headers, content)
+
+    async def request(
+        self, method: str, path: str, headers: Mapping[str, str], content: bytes
+    ) -> IngressAnswer:
+        """Raises EmbeddingError."""
+        fields = [(TICKET_HEADER, self._new_ticket()), ("content-length", str(len(content)))]
+        fields += ((name.lower(), value) for name, value in headers.items())
+        answer = await self._link.ask(method, f"/{path.removeprefix('/')}", fields, content)
+        return IngressAnswer(answer.status, answer.body)
+
+    def _new_ticket(self) -> str:
+        drawn = os.urandom(TICKET_BYTES)
+        if self._count % SERIES_CALLS == 0:
+            self._series = drawn[:SERIES_BYTES]
+        self._count += 1
+        return (self._series + drawn[SERIES_BYTES:]).hex()
+
+
+async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClient:
+    """The client, with the application's codec for values. Raises EmbeddingError."""
+    try:
+        from restate.client import Client
+    except ImportError as error:
+        raise EmbeddingError(
+            "the client of the SDK is not installed: pip install 'restate-sdk[client]'"
+        ) from error
+    codec: Any = getattr(endpoint_of(application), "journal_value_codec", None)
+    if codec is not None and not hasattr(codec, "encode"):
+        codec = await codec()
+    return Client(cast(Any, ingress), journal_codec=codec)

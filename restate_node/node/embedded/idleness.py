@@ -1,0 +1,55 @@
+"""Waits until an embedded node has no work, for `idle()` of scripts.
+
+All partitions are in this process, so one turn of the loop sees them at the same moment. A call
+between partitions is in the sender's outbox until it is in the receiver's log. Two equal looks
+cover the moment until the receiver has applied it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.node.node import Node
+from restate_node.protocol.partition.outbox_table import messages_from
+from restate_node.protocol.partition.stages import Stage
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.types.messages.processors import ReplayStatus, RunMode
+
+LOOK_S: Final = 0.025
+AT_REST: Final = (Stage.COMPLETED, Stage.PAUSED)
+
+
+async def until_idle(node: Node, is_wanted: Callable[[], bool]) -> None:
+    """Return when all invocations are completed or paused, or when the caller has left."""
+    before = None
+    while is_wanted() and ((now := _idle_at(node)) is None or now != before):
+        before = now
+        await asyncio.sleep(LOOK_S)
+
+
+def _idle_at(node: Node) -> list[int] | None:
+    """How far each partition has applied its log. None if one has work, or may have."""
+    assert node.partitions is not None, "an embedded node has all roles"
+    stores = node.partitions.stores().values()
+    led = sum(
+        status.effective_mode is RunMode.LEADER and status.replay_status is ReplayStatus.ACTIVE
+        for status in node.partitions.statuses()
+    )
+    if (
+        not led
+        or led < len(node.cache.partition_table.value.partitions)
+        or any(map(_has_work, stores))
+    ):
+        return None
+    return [store.applied for store in stores]
+
+
+def _has_work(store: PartitionStore) -> bool:
+    index = store.index
+    return (
+        not index.is_complete
+        or any(group.size and each.stage not in AT_REST for each, group in index.groups.items())
+        or bool(messages_from(store, 0, 1))
+    )

@@ -1,0 +1,90 @@
+"""The configuration of an embedded node: that of `config=`, within what embedding fixes.
+
+Fixed are its name, directory, roles and addresses. So the same file can serve the node after it has
+grown into a cluster. Variables such as `RESTATE_BASE_DIR` do not apply: they are the application's.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, cast
+
+from restate_node.node.config.loading import LoadedConfig, load_config
+from restate_node.node.config.sources import read_text
+from restate_node.node.reloading.reloader import ConfigFile
+from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.types.embedding import FABRIC_SOCKET, NodeWishes
+from restate_node.types.nodes import Role
+
+LOOPBACK: Final = "127.0.0.1"
+DEFAULTS: Final = {"default-num-partitions": "4", "log-filter": "warn"}
+"""One process serves all partitions, and each costs memory and time at the start."""
+MAPPING_NAME: Final = "config="
+
+
+@dataclass(frozen=True, slots=True)
+class EmbeddedConfig:
+    """What the node runs with."""
+
+    loaded: LoadedConfig
+    file: ConfigFile | None
+    """Only a real file, whose changes the node follows."""
+    addresses: dict[str, ListenAddress]
+
+
+def config_text(wishes: NodeWishes) -> str:
+    """`config=` as TOML. Raises OSError, UnicodeDecodeError."""
+    if isinstance(wishes.config, str):
+        return read_text(wishes.config)
+    return "\n".join(_pairs(wishes.config or {}))
+
+
+def _pairs(table: dict[str, Any]) -> list[str]:
+    return [f"{_toml(key)} = {_toml(value)}" for key, value in table.items() if value is not None]
+
+
+def _toml(value: object) -> str:
+    if isinstance(value, dict):
+        return f"{{{', '.join(_pairs(cast('dict[str, Any]', value)))}}}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_toml, cast('list[object]', value)))}]"
+    return json.dumps(value, ensure_ascii=False)
+
+
+def load_embedded(home: Path, sockets: Path, wishes: NodeWishes) -> EmbeddedConfig:
+    """`sockets` is the directory of the node's sockets. Raises ConfigError."""
+    own, path = f"unix:{sockets / FABRIC_SOCKET}", wishes.config
+    fixed = {
+        "config-file": path if isinstance(path, str) else MAPPING_NAME,
+        "base-dir": home.parent,
+        "node-name": home.name,
+        "roles": ",".join(role.value for role in Role),
+        "members": 1,
+        "auto-provision": "true",
+        "listen-mode": "all",
+        "advertised-address": own,
+    }
+    ports = {"admin": wishes.page, "ingress": wishes.ingress}
+    addresses = {name: ListenAddress(LOOPBACK, port) for name, port in ports.items() if port}
+    variables = {
+        f"RESTATE_{name.upper()}__BIND_ADDRESS": f"{LOOPBACK}:{port or 0}"
+        for name, port in ports.items()
+    }
+    argv, text = [f"--{key}={value}" for key, value in fixed.items()], ""
+
+    def read(_: str) -> str:
+        nonlocal text
+        text = config_text(wishes)
+        return text
+
+    given = load_config(argv, variables, read).given if wishes.config else frozenset[str]()
+    argv += (f"--{key}={value}" for key, value in DEFAULTS.items() if key not in given)
+    loaded = load_config(argv, variables, read)
+    alone = replace(loaded.options.metadata_client, addresses=(own,))
+    return EmbeddedConfig(
+        replace(loaded, options=replace(loaded.options, metadata_client=alone)),
+        ConfigFile(path, text, argv, variables) if isinstance(path, str) else None,
+        addresses,
+    )

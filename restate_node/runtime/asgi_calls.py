@@ -1,0 +1,66 @@
+"""What a caller of a user's ASGI application needs, if it is no HTTP server: the link of an
+embedded node, and the clusters of tests.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable
+from typing import Any
+from urllib.parse import unquote
+
+from restate_node.runtime.asgi import Message, Scope
+
+
+def why_no_application(given: object) -> str | None:
+    """Why the object cannot be called as an ASGI application, and what to use instead."""
+    advice = "use what `restate.app([…])` of the SDK returns"
+    if inspect.ismodule(given):
+        name = given.__name__
+        return f"{name} is a module, not an application: {advice}, as in app={name}.app"
+    if not callable(given):
+        return f"{given!r} is not an application: {advice}"
+    try:
+        inspect.signature(given).bind("scope", "receive", "send")
+    except TypeError:
+        return f"{given!r} is not an ASGI application: {advice}"
+    except ValueError:
+        pass  # its signature is unknown
+    return None
+
+
+def endpoint_of(application: object) -> Any:
+    """The SDK's `Endpoint`, or None. `restate.app` returns a closure over it."""
+    if not inspect.isfunction(application):
+        return None
+    return inspect.getclosurevars(application).nonlocals.get("endpoint")
+
+
+def request_scope(method: str, target: str, headers: Iterable[tuple[str, str]]) -> Scope:
+    """The scope of a request whose two directions are open at the same time, as with HTTP/2."""
+    path, _, query = target.partition("?")
+    return {
+        "type": "http",
+        "asgi": {"version": "3.0", "spec_version": "2.3"},
+        "http_version": "2",
+        "method": method,
+        "scheme": "http",
+        "path": unquote(path),
+        "raw_path": path.encode(),
+        "query_string": query.encode(),
+        "root_path": "",
+        "headers": [(name.encode(), value.encode()) for name, value in headers],
+        "client": None,
+        "server": None,
+        "extensions": {},
+    }
+
+
+def response_headers(start: Message) -> tuple[tuple[str, str], ...]:
+    """The headers of `http.response.start`, with names in lower case."""
+    return tuple(
+        (bytes(name).decode("latin-1").lower(), bytes(value).decode("latin-1"))
+        for name, value in start.get("headers", ())
+    )
