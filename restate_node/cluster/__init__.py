@@ -1,3 +1,3 @@
-"""The view that all nodes share: cached metadata and its client, the liveness of nodes, and calls
-to the leaders of partitions.
+"""The view that all nodes share: cached metadata and its client, the liveness of nodes, calls to
+the leaders of partitions, and the destinations of calls to services.
 """

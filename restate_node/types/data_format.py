@@ -54,6 +54,7 @@ class Feature(Enum):
     BACKUPS = Format.THIRD, "backups, and clusters that were restored (`types.backups`)"
     MEMBERS = Format.THIRD, "several nodes on one host count as one copy (`types.hosts`)"
     FAILURE_COUNTS = Format.FOURTH, "counts of failed attempts (`wal.COUNTS`)"
+    REPLAYS = Format.FOURTH, "journals are read for replays, and moved (`messages.journals`)"
     READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCopy.rows`)"
     DRILLS = Format.FOURTH, "leaders hash their rows for a drill (`messages.backups.HashStore`)"
 

@@ -350,6 +350,25 @@ class OperateAs(Operate, frozen=True, tag="operate-as"):
     by: str = ""
 
 
+class Repinning(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The invocation as it was checked, and the deployment whose code fits its journal."""
+
+    invocation: RawInvocationId
+    random_seed: int
+    entries: int
+    deployment: str
+
+
+class Repin(Whole, frozen=True, tag="repin"):
+    """Pin an invocation to another deployment, unless its journal has changed. `ticket` identifies
+    the caller that gets the result.
+    """
+
+    since = Feature.REPLAYS.since
+    ticket: bytes
+    change: Repinning
+
+
 class ChangeRules(Whole, frozen=True, tag="change-rules"):
     """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
     that version of the rule book.
@@ -431,6 +450,7 @@ Command: TypeAlias = (
     | Terminate
     | Operate
     | OperateAs
+    | Repin
     | ChangeRules
     | PauseQueue
     | FireTimer

@@ -5,7 +5,7 @@ for its method, so callers and handlers use structs and never numbers.
 
     10..29 metadata      30..39 gossip and cluster state
     40..59 one loglet    60..69 sequencer    70..89 partitions    90..99 invocations
-    105..109 flow control    110..114 schedules    120..135 backups
+    100..104 journals    105..109 flow control    110..114 schedules    120..135 backups
     removed: 33, 140
 """
 
@@ -28,6 +28,7 @@ from restate_node.types.messages import (
     gossip,
     ingestion,
     invocations,
+    journals,
     log,
     node_rows,
     processes,
@@ -132,6 +133,8 @@ METHODS: tuple[Method, ...] = (
     _row(96, invocations.ReadPiece, invocations.PieceRead, Swimlane.READ),
     _row(97, invocations.NotifyInPieces, invocations.Controlled, Swimlane.INGRESS),
     _row(98, invocations.ReadBounds, invocations.Bounds, Swimlane.READ),
+    _row(100, journals.ReadJournal, journals.JournalPart, Swimlane.READ),
+    _row(101, journals.MoveInvocation, invocations.Controlled, Swimlane.INGRESS),
     _row(105, rules.SyncRules, rules.RulesSynced, Swimlane.GENERAL),
     _row(106, rules.PauseQueue, processors.Proposed, Swimlane.INGRESS),
     _row(110, schedules.SubmitScheduleChange, schedules.ScheduleChanged, Swimlane.INGRESS),

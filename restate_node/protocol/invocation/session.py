@@ -44,6 +44,7 @@ from restate_node.types.execution.journal import (
     AwaitPoint,
     Entry,
     MessageType,
+    Step,
     is_command,
 )
 
@@ -236,6 +237,10 @@ class Session:
         assert self._begin is None, "nothing was sent yet"
         self.may_send = False
 
+    def open_step(self, point: AwaitPoint) -> Step | None:
+        """The first awaited step that has no result yet."""
+        return open_step(point, self._steps, self._ended_steps, self._codec)
+
     def _chunks(self, begin: SessionBegin) -> Iterator[bytes]:
         """Joins small frames, so that a journal is few writes."""
         parts = [self._codec.start_frame(begin)]
@@ -292,7 +297,7 @@ class Session:
         point = self._codec.read_suspension(payload)
         if is_hopeless(point):
             raise MalformedMessage("suspension without awaited entries")
-        step = open_step(point, self._steps, self._ended_steps, self._codec)
+        step = self.open_step(point)
         return AttemptSuspended(point) if step is None else AttemptFailed(suspended_too_soon(step))
 
     def _end(self, event: SessionEvent) -> SessionEvent:

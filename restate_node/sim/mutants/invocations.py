@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from restate_node.bifrost.errors import AppendFailed
+from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation import session
 from restate_node.protocol.invocation.run_queue import RunQueue
 from restate_node.protocol.partition import lifecycle
@@ -22,7 +23,6 @@ from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import Mutation
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.roles.worker.leader import outbox
 from restate_node.roles.worker.leader import work as leader_work
 from restate_node.roles.worker.leader.outbox import Outbox

@@ -205,6 +205,8 @@ class ControlStatus(IntEnum):
     """Refused: some of the entries to keep do not exist or are not completed."""
     PIN_FIXED = 10
     """Refused: a running or unpinned invocation cannot move to another deployment."""
+    CHANGED = 20
+    """Refused: the journal is no longer the one that was checked. Since format 4."""
 
 
 class Controlled(_Message, frozen=True):

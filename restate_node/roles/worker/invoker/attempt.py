@@ -22,6 +22,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation import session as said
 from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
@@ -35,7 +36,6 @@ from restate_node.roles.worker.invoker.commands import (
     look_up,
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
-from restate_node.roles.worker.invoker.destination import BODY_SHOWN_MAX, Destination
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
     Exchange,
@@ -148,6 +148,12 @@ class Attempt:
         """How many entries of the journal were sent to the SDK; the first `_replayed` of them in
         the replay.
         """
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the SDK has reported that the handler waits, and for none of its own steps."""
+        point, session = self.awaiting, self._session
+        return point is not None and session is not None and session.open_step(point) is None
 
     async def drive(self, head: RequestHead) -> AttemptResult:
         """Run to the end of the attempt. It reads the journal once the connection is open.

@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from restate_node.cluster.destination import Destination
 from restate_node.roles.worker.invoker.context import Services
-from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Attributes, Span, SpanEvent

@@ -11,12 +11,12 @@ from typing import Protocol
 
 import structlog
 
+from restate_node.cluster.destination import Destination, Destinations
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.invocation.failure_tally import FailureTally
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.sticky_keys import Distance
-from restate_node.roles.worker.invoker.destination import Destination, Destinations
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Share

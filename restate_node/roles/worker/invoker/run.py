@@ -20,6 +20,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
+from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.retry import (
     Kill,
     NextStep,
@@ -33,7 +34,6 @@ from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.roles.worker.invoker.attempt import Attempt, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.roles.worker.invoker.events import paused
 from restate_node.roles.worker.invoker.failures import Failures
 from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal

@@ -12,12 +12,12 @@ import asyncio
 from contextlib import closing
 from typing import Final
 
+from restate_node.cluster.destination import Destination
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_table import peek_entry, read_journal
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.destination import Destination
 from restate_node.roles.worker.invoker.eager_state import EagerState
 from restate_node.roles.worker.invoker.spans import (
     HEADERS_SEARCHED_BYTES,

@@ -39,6 +39,7 @@ from restate_node.protocol.partition.value_table import ValueDeleted, large_valu
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
+from restate_node.roles.worker.leader.journal_parts import read_part
 from restate_node.roles.worker.leader.schedules import Schedules
 from restate_node.roles.worker.leader.submissions import SWEEP_S, Submissions
 from restate_node.roles.worker.leader.term import OnCommitted, Term
@@ -75,6 +76,8 @@ from restate_node.types.messages.invocations import (
     AttachStatus,
     ControlInvocation,
     ControlInvocationAs,
+    Controlled,
+    ControlStatus,
     NotifyInPieces,
     NotifyInvocation,
     PieceRead,
@@ -83,6 +86,7 @@ from restate_node.types.messages.invocations import (
     SubmitPiece,
     Submitted,
 )
+from restate_node.types.messages.journals import MoveInvocation, ReadJournal
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
@@ -310,6 +314,27 @@ class LeaderRequests:
             command = wal.OperateAs(*fields, request.by)
         self._take(key, command, committed)
 
+    def read_journal(self, request: ReadJournal, reply: Reply) -> None:
+        """Read a part of a journal."""
+        reply(read_part(self._store, request))
+
+    def move(self, request: MoveInvocation, reply: Reply) -> None:
+        """Write a change of the deployment; reply when it is applied. Raises RpcFailure.
+
+        The change ends a running attempt, and the next one would repeat its step. So an invocation
+        stays where it is while its handler works.
+        """
+        change = request.change
+        key = partition_key_of_id(change.invocation)
+        self._admit(key)
+        run = self._invoker.find(change.invocation)
+        is_working = run is not None and run.attempt is not None and not run.attempt.is_idle
+        if run is not None and is_working and run.deployment != change.deployment:
+            reply(Controlled(ControlStatus.PIN_FIXED))
+            return
+        ticket, committed = self._ticket(reply)
+        self._take(key, wal.Repin(ticket, change), committed)
+
     def change_schedule(self, request: SubmitScheduleChange, reply: Reply) -> None:
         """Write a change of a schedule; reply when it is applied. Raises RpcFailure."""
         self._schedules.change(request, reply)
@@ -393,6 +418,8 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     PatchState: LeaderRequests.patch_state,
     ControlInvocation: LeaderRequests.control,
     ControlInvocationAs: LeaderRequests.control,
+    ReadJournal: LeaderRequests.read_journal,
+    MoveInvocation: LeaderRequests.move,
     SubmitScheduleChange: LeaderRequests.change_schedule,
     ReadSchedules: LeaderRequests.read_schedules,
 }

@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 import pytest
 
-from restate_node.roles.worker.invoker.destination import KEY_CHARACTERS_MAX, Destination
+from restate_node.cluster.destination import KEY_CHARACTERS_MAX, Destination
 from restate_node.runtime.services import HttpVersion, RequestHead, ResponseHead
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.schema import (

@@ -1,0 +1,73 @@
+"""Answers `ReadJournal`: a journal in parts, each of which is read in one turn of the loop."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
+from restate_node.protocol.partition.journal_events import failure_of_pause, last_transient_error
+from restate_node.protocol.partition.journal_table import read_entry
+from restate_node.protocol.partition.operations import operations_of
+from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.value_table import large_value_in
+from restate_node.types.execution.invocations import Failure, RawInvocationId
+from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.replays import Journal
+from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.journals import JournalPart, ReadJournal
+
+ENTRIES_MAX: Final = 256
+PART_BYTES: Final = 256 * 1024
+"""A part ends with the entry that exceeds this size."""
+
+
+def read_part(tables: TableReader, request: ReadJournal) -> JournalPart:
+    """The entries from `request.start` on. Raises CorruptTable."""
+    invocation = request.invocation
+    record = find_invocation(tables, invocation)
+    if record is None or not record.entries:
+        return JournalPart(None)
+    entries: list[Entry] = []
+    size_bytes = 0
+    for index in range(request.start, min(record.entries, request.start + ENTRIES_MAX)):
+        entry = read_entry(tables, invocation, index)
+        assert entry is not None, "a journal has the entries that its record counts"
+        entries.append(entry)
+        size_bytes += len(entry.payload)
+        if size_bytes > PART_BYTES:
+            break
+    pinned = record.pinned
+    journal = Journal(
+        invocation,
+        record.target,
+        record.random_seed,
+        tuple(entries),
+        None if pinned is None else pinned.deployment,
+        None if pinned is None else pinned.protocol_version,
+        record.idempotency_key,
+        record.limit_key,
+        _is_failing(tables, invocation, record),
+        _paused_by(record),
+    )
+    large = (large_value_in(tables, entry.payload) for entry in entries)
+    return JournalPart(journal, record.entries, tuple(filter(None, large)))
+
+
+def _is_failing(tables: TableReader, invocation: RawInvocationId, record: InvocationRecord) -> bool:
+    match record.stage:
+        case Stage.COMPLETED:
+            return isinstance(record.outcome, Failure)
+        case Stage.PAUSED:
+            return failure_of_pause(tables, invocation, record) is not None
+        case Stage.INVOKED | Stage.READY:
+            return last_transient_error(tables, invocation, record) is not None
+        case _:
+            return False
+
+
+def _paused_by(record: InvocationRecord) -> str | None:
+    operations = operations_of(record)
+    if record.stage is Stage.PAUSED and operations and operations[-1].control is Control.PAUSE:
+        return operations[-1].by
+    return None

@@ -1,0 +1,93 @@
+"""Replays: a recorded journal is sent to code, to learn whether the code would accept it.
+
+    Journal ─▶ code ─▶ fits, or a Misfit
+
+`protocol.invocation.replay` decides what is sent, and what the answers mean.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, TypeAlias
+
+import msgspec
+
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.targets import Target
+
+CHECK_HEADER: Final = "x-restate-replay-check"
+"""Each request of a check has it, with the value `true`."""
+JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
+"""A larger journal is neither checked nor exported."""
+
+
+class Journal(msgspec.Struct, frozen=True, array_like=True):
+    """The entries of an invocation, and what its handler can observe besides them."""
+
+    invocation: RawInvocationId
+    target: Target
+    random_seed: int
+    entries: tuple[Entry, ...]
+    deployment: str | None = None
+    protocol_version: int | None = None
+    """This and `deployment` are None until the handler has added an entry."""
+    idempotency_key: str | None = None
+    limit_key: str | None = None
+    is_failing: bool = False
+    """Its last attempt has failed, or the invocation has."""
+    paused_by: str | None = None
+    """The operator who has paused it, while it is paused."""
+
+
+class MisfitCause(StrEnum):
+    """Why an invocation does not fit, or is not known to."""
+
+    DIFFERS = "differs"
+    """The code issues another command than the recorded one."""
+    WAITS = "waits"
+    """The code waits for something that the journal does not have at that point."""
+    RAISES = "raises"
+    GONE = "gone"
+    """The code lacks the handler, or has it in another kind."""
+    VERSION = "version"
+    """The SDK does not support the protocol version of the journal."""
+    UNANSWERED = "unanswered"
+    TOO_LARGE = "too-large"
+    BUSY = "busy"
+    """It fits, but it cannot move while its handler works."""
+
+    @property
+    def is_certain(self) -> bool:
+        """False if the invocation may fit after all."""
+        return self not in (MisfitCause.UNANSWERED, MisfitCause.TOO_LARGE, MisfitCause.BUSY)
+
+
+class Misfit(msgspec.Struct, frozen=True):
+    """Where and how code departs from a journal."""
+
+    cause: MisfitCause
+    now: str
+    """What happens now, such as `the code issues Run 'screen'`."""
+    recorded: str | None = None
+    entry: int | None = None
+    """The index of the recorded entry, as in `sys_journal`."""
+    detail: str = ""
+    """The words of the SDK or of the connection."""
+
+    def __str__(self) -> str:
+        if self.recorded is None:
+            return self.now
+        return f"entry {self.entry} is {self.recorded}, but {self.now}"
+
+
+class Skipped(msgspec.Struct, frozen=True):
+    """No journal of this handler is replayed."""
+
+    reason: str
+
+
+Verdict: TypeAlias = Misfit | Skipped | None
+"""None: the journal fits."""
+
+EXPLICIT_RECOVERY: Final = Skipped("it uses explicit recovery, which ignores journals")
