@@ -1,8 +1,5 @@
-"""The first member's side of the others: it starts them, keeps their settings current, and replaces
-those that end or hang.
-
-    ┌▶ fate ─▶ start ─▶ a check for each change, and every `CHECK_INTERVAL_S` ─▶ end ─▶ pause ┐
-    └─────────────────────────────────────────────────────────────────────────────────────────┘
+"""The first member's side of the others: it decides which of them run, updates their settings,
+and chooses one for each connection. A `runtime.supervisor` for each keeps its process running.
 
 A request to one member may need a partition of another. So at a stop, all members first end their
 open requests, and only then does any give up its partitions.
@@ -12,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 import msgspec
 import structlog
+from structlog.typing import FilteringBoundLogger
 
 from restate_node.node.bare_node import BareNode
 from restate_node.node.members.leaving import FAILURES, Leaving
@@ -26,10 +23,10 @@ from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.joining import why_no_members
 from restate_node.protocol.member_plan import Fate, MemberPlan
 from restate_node.runtime.processes import ChildProcess
+from restate_node.runtime.supervisor import CHECK_S_MAX, ChildState, Supervisor
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
-from restate_node.types.backoff import Backoff
 from restate_node.types.hosts import member_name
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processes import (
@@ -44,31 +41,113 @@ from restate_node.types.metadata import MetadataKind
 
 logger = structlog.get_logger(__name__)
 
+Answer = TypeVar("Answer", bound=msgspec.Struct)
+
 CHECK_INTERVAL_S: Final = 0.5
 CHECK_STARTING_S: Final = 0.05
 ANSWER_TIMEOUT_S: Final = 2.0
-SILENT_S_MAX: Final = 60.0
 START_S_MAX: Final = 20.0
 """The ports for clients open after this time, even if a member still starts."""
 LOOK_AGAIN_S: Final = 2.0
-RESTART: Final = Backoff(first_s=0.1, longest_s=30.0)
 REMOVED: Final = "it was removed from the cluster: delete its data directory to start it anew"
 
+assert CHECK_INTERVAL_S + ANSWER_TIMEOUT_S <= CHECK_S_MAX, "all silence of a member counts"
 
-@dataclass(slots=True)
+
 class _Member:
-    """A process that has not ended."""
+    """One process of a further member; see `Supervised`. With `leaving`, it runs only to retire."""
 
-    process: ChildProcess
-    last: MemberChecked | None = None
-    """Its answer to the last check, if it gave one."""
-    settings: int | None = None
-    """The revision of its settings."""
-    has_served: bool = False
-    is_leaving: bool = False
-    passed: int = 0
-    """The connections that it got since the last check began."""
-    checking: asyncio.Lock = field(default_factory=asyncio.Lock)
+    def __init__(
+        self,
+        first: BareNode,
+        process: ChildProcess,
+        leaving: Leaving | None,
+        on_serving: Callable[[], None],
+    ) -> None:
+        self._first = first
+        self._process = process
+        self._leaving = leaving
+        self._on_serving = on_serving
+        self._last: MemberChecked | None = None
+        """Its answer to the last check, if it gave one."""
+        self._settings: int | None = None
+        """The revision of its settings."""
+        self._checking = asyncio.Lock()
+        self._seen = revisions(first.cache.schema, first.live.settings)
+        self.kill = process.kill
+        self.has_served = False
+        self.has_ended = False
+        self.passed = 0
+        """The connections that it got since the last check began."""
+
+    async def run(self) -> str | None:
+        tasks, retiring = self._first.tasks, None
+        if self._leaving is not None:
+            retiring = tasks.spawn(TaskKind.ADMIN, "retirement", self._retire(self._leaving))
+        try:
+            reason = await self._process.run()
+            has_retired = retiring is not None and retiring.done()
+            return None if has_retired or tasks.is_stopping else reason
+        finally:
+            self.has_ended = True
+            if retiring is not None:
+                retiring.cancel()
+
+    async def _retire(self, leaving: Leaving) -> None:
+        """It has no clients and nothing to hand over. Its removal would make it log an error."""
+        await leaving.empty()
+        self.kill()
+
+    async def check(self) -> ChildState:
+        pause_s = CHECK_INTERVAL_S if self.has_served else CHECK_STARTING_S
+        await wait_at_most(pause_s, first_change(*self._seen))
+        self._seen = revisions(self._first.cache.schema, self._first.live.settings)
+        await self.update()
+        if self._last is None:
+            return ChildState.SILENT
+        if not self._last.is_serving:
+            return ChildState.STARTING
+        self._on_serving()
+        return ChildState.SERVING
+
+    async def update(self) -> None:
+        """Give it the newest services and settings, and learn its state."""
+        cache, live = self._first.cache, self._first.live
+        async with self._checking:
+            revision, passed, last = live.settings.revision, self.passed, self._last
+            is_behind = last and last.is_serving and last.schema < cache.schema.value.version
+            check = CheckMember(
+                b"" if self._settings == revision else msgspec.msgpack.encode(live.settings.value),
+                cache.blob(MetadataKind.SCHEMA) if is_behind else b"",
+            )
+            self._last = last = await self.ask(check, MemberChecked)
+            if last is not None:
+                self._settings, self.passed = revision, self.passed - passed
+                self.has_served |= last.is_serving
+                live.lacks_key |= last.lacks_key
+
+    async def ask(
+        self, request: msgspec.Struct, answer: type[Answer], timeout_s: float = ANSWER_TIMEOUT_S
+    ) -> Answer | None:
+        """None if it does not answer."""
+        try:
+            return await self._first.fabric.call(
+                self._process.address, request, answer, timeout_s=timeout_s
+            )
+        except RpcFailure as failure:
+            logger.debug("member not checked", reason=str(failure))
+            return None
+
+    def load(self) -> int | None:
+        """Its connections, if it serves with the newest services and settings."""
+        first, last = self._first, self._last
+        if last is None or not last.is_serving or self.has_ended or self._leaving is not None:
+            return None
+        if last.schema < first.cache.schema.value.version:
+            return None
+        if self._settings != first.live.settings.revision:
+            return None
+        return last.connections + self.passed
 
 
 class MemberSupervisor:
@@ -81,8 +160,8 @@ class MemberSupervisor:
         self._plan = plan
         self._start_member = start_member
         self._members: dict[int, _Member] = {}
+        """The newest process of each."""
         self._starting = Watch(frozenset(plan.further))
-        self._rng = first.ports.stream()
         self._turn = 0
 
     async def start(self, running: RunningNode) -> None:
@@ -91,7 +170,10 @@ class MemberSupervisor:
         tasks.spawn(TaskKind.INGRESS, "requests of members", self._end_requests_at_stop())
         for number in self._plan.further:
             leaving = Leaving(self._first, running, number)
-            tasks.spawn(TaskKind.ADMIN, f"member {number}", self._keep(number, leaving))
+            log = logger.bind(name=member_name(self._first.options.node_name, number))
+            supervisor = Supervisor("member", log, self._first.ports.stream())
+            keeping = supervisor.keep(partial(self._next_process, number, leaving, log))
+            tasks.spawn(TaskKind.ADMIN, f"member {number}", keeping)
         await wait_at_most(START_S_MAX, self._starting.until(lambda numbers: not numbers))
 
     def choose(self, own_connections: int | None) -> int | None:
@@ -112,35 +194,45 @@ class MemberSupervisor:
 
     async def synchronize(self) -> None:
         """Give the newest services and settings to the members that may have clients."""
-        await asyncio.gather(*(self._check(one) for one in self._serving()))
+        await asyncio.gather(*(one.update() for one in self._serving()))
 
     async def metrics(self) -> list[bytes]:
         """The page `/metrics` of each member that answers."""
-        pages = await asyncio.gather(*(self._read_metrics(one) for one in self._serving()))
-        return [page for page in pages if page]
-
-    def _serving(self) -> list[_Member]:
-        return [member for member in self._members.values() if member.has_served]
+        asked = (one.ask(ReadMemberMetrics(), MemberMetrics) for one in self._serving())
+        return [answer.page for answer in await asyncio.gather(*asked) if answer and answer.page]
 
     def loads(self) -> dict[int, int]:
-        """The connections of each member that serves with the newest services and settings."""
-        schema = self._first.cache.schema.value.version
-        settings = self._first.live.settings.revision
-        return {
-            number: last.connections + member.passed
-            for number, member in self._members.items()
-            if (last := member.last) and last.is_serving and last.schema >= schema
-            if member.settings == settings and not member.is_leaving
-        }
+        """The connections of each member that takes new ones."""
+        loads = {number: member.load() for number, member in self._members.items()}
+        return {number: load for number, load in loads.items() if load is not None}
 
-    # ------------------------------------------------------------ one member
+    def _serving(self) -> list[_Member]:
+        return [one for one in self._members.values() if one.has_served and not one.has_ended]
 
-    async def _keep(self, number: int, leaving: Leaving) -> None:
-        name, is_wanted = (
-            member_name(self._first.options.node_name, number),
-            number <= self._plan.wanted,
-        )
-        failed_starts, logged = 0, None
+    async def _next_process(
+        self, number: int, leaving: Leaving, log: FilteringBoundLogger
+    ) -> _Member | None:
+        """Wait until the member should run, and start it. None if it has retired for good."""
+        has_started = partial(self._has_started, number)
+        if number in self._members:
+            has_started()  # Its last process has ended.
+        fate = await self._await_fate(number, leaving, log)
+        # A service manager may signal all processes at once, and so end a member during the stop.
+        if fate is Fate.DELETE or self._first.tasks.is_stopping:
+            has_started()
+            return None
+        try:
+            process = self._start_member(number)
+        except OSError:
+            has_started()
+            raise
+        retiring = leaving if fate is Fate.RETIRE else None
+        self._members[number] = _Member(self._first, process, retiring, has_started)
+        return self._members[number]
+
+    async def _await_fate(self, number: int, leaving: Leaving, log: FilteringBoundLogger) -> Fate:
+        """Returns when the member can start, or is deleted and not wanted."""
+        is_wanted, logged = number <= self._plan.wanted, None
         while True:
             try:
                 fate = await leaving.fate(is_wanted=is_wanted)
@@ -148,22 +240,18 @@ class MemberSupervisor:
                     await leaving.delete()
                     if is_wanted:
                         continue
-                    return self._has_started(number)
+                    return fate
                 if fate is Fate.RETIRE and await leaving.remove_if_empty():
                     continue
-                obstacle = self._obstacle(fate, leaving)
+                if (obstacle := self._obstacle(fate, leaving)) is None:
+                    return fate
             except FAILURES as error:
-                fate, obstacle = Fate.LEAVE_ALONE, str(error)
-            if obstacle is None:
-                has_served = await self._run(number, name, leaving if fate is Fate.RETIRE else None)
-                failed_starts = 0 if has_served else failed_starts + 1
-            elif obstacle != logged:
-                logger.warning("member not started", name=name, reason=obstacle)
+                obstacle = str(error)
+            if obstacle != logged:
+                log.warning("member not started", reason=obstacle)
             logged = obstacle
             self._has_started(number)
-            await asyncio.sleep(
-                LOOK_AGAIN_S if obstacle else RESTART.pause_s(failed_starts, self._rng)
-            )
+            await asyncio.sleep(LOOK_AGAIN_S)
 
     def _obstacle(self, fate: Fate, leaving: Leaving) -> str | None:
         if fate is Fate.LEAVE_ALONE:
@@ -175,97 +263,10 @@ class MemberSupervisor:
     def _has_started(self, number: int) -> None:
         self._starting.set(self._starting.value - {number})
 
-    async def _run(self, number: int, name: str, leaving: Leaving | None) -> bool:
-        """Run one process. Returns whether it ever served."""
-        tasks = self._first.tasks
-        if tasks.is_stopping:  # A service manager may signal all processes at once.
-            return False
-        try:
-            process = self._start_member(number)
-        except OSError as error:
-            logger.warning("member not started", name=name, reason=str(error))
-            return False
-        member = self._members[number] = _Member(process, is_leaving=leaving is not None)
-        helpers = [tasks.spawn(TaskKind.MEMBERSHIP, "checks", self._watch(number, name, member))]
-        if leaving is not None:
-            helpers.append(
-                tasks.spawn(TaskKind.ADMIN, "retirement", _end_when_empty(process, leaving))
-            )
-        try:
-            reason = await process.run()
-            if not tasks.is_stopping and not (leaving and helpers[-1].done()):
-                logger.warning("member ended", name=name, reason=reason)
-            return member.has_served
-        finally:
-            for helper in helpers:
-                helper.cancel()
-            del self._members[number]
-
-    async def _watch(self, number: int, name: str, member: _Member) -> None:
-        first, silent_s = self._first, 0.0
-        while silent_s < SILENT_S_MAX:
-            began_s = first.ports.clock.monotonic()
-            seen = revisions(first.cache.schema, first.live.settings)
-            await self._check(member)
-            if member.has_served:
-                self._has_started(number)
-            pause_s = CHECK_INTERVAL_S if member.has_served else CHECK_STARTING_S
-            await wait_at_most(pause_s, first_change(*seen))
-            # A longer round means that the first member itself did not run.
-            took_s = min(first.ports.clock.monotonic() - began_s, ANSWER_TIMEOUT_S + pause_s)
-            silent_s = 0.0 if member.last else silent_s + took_s
-        logger.warning("member does not answer: killing it", name=name)
-        member.process.kill()
-
-    async def _check(self, member: _Member) -> None:
-        first, cache, live = self._first, self._first.cache, self._first.live
-        async with member.checking:
-            revision, passed, last = live.settings.revision, member.passed, member.last
-            is_behind = last and last.is_serving and last.schema < cache.schema.value.version
-            check = CheckMember(
-                b"" if member.settings == revision else msgspec.msgpack.encode(live.settings.value),
-                cache.blob(MetadataKind.SCHEMA) if is_behind else b"",
-            )
-            try:
-                member.last = last = await first.fabric.call(
-                    member.process.address, check, MemberChecked, timeout_s=ANSWER_TIMEOUT_S
-                )
-            except RpcFailure as failure:
-                logger.debug("member not checked", reason=str(failure))
-                member.last = None
-                return
-            member.settings, member.passed = revision, member.passed - passed
-            member.has_served |= last.is_serving
-            live.lacks_key |= last.lacks_key
-
-    async def _read_metrics(self, member: _Member) -> bytes | None:
-        with suppress(RpcFailure):
-            answer = await self._first.fabric.call(
-                member.process.address,
-                ReadMemberMetrics(),
-                MemberMetrics,
-                timeout_s=ANSWER_TIMEOUT_S,
-            )
-            return answer.page
-        return None
-
-    # ------------------------------------------------------------ the stop
-
     async def _end_requests_at_stop(self) -> None:
         try:
             await asyncio.Event().wait()
         finally:
-            await asyncio.gather(*(self._end_requests(one) for one in self._serving()))
-
-    async def _end_requests(self, member: _Member) -> None:
-        timeout_s = StopTimes.of(self._first.options).processes_s
-        with suppress(RpcFailure):
-            await self._first.fabric.call(
-                member.process.address, EndRequests(), RequestsEnded, timeout_s=timeout_s
-            )
-
-
-async def _end_when_empty(process: ChildProcess, leaving: Leaving) -> None:
-    """It has no clients and nothing to hand over. Its removal would make it log an error."""
-    await leaving.empty()
-    process.kill()
+            timeout_s = StopTimes.of(self._first.options).processes_s
+            ends = (one.ask(EndRequests(), RequestsEnded, timeout_s) for one in self._serving())
+            await asyncio.gather(*ends)
