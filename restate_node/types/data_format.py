@@ -56,6 +56,7 @@ class Feature(Enum):
     FAILURE_COUNTS = Format.FOURTH, "counts of failed attempts (`wal.COUNTS`)"
     REPLAYS = Format.FOURTH, "journals are read for replays, and moved (`messages.journals`)"
     READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCopy.rows`)"
+    LAZY_STATE = Format.FOURTH, "large objects are read lazily (`protocol.invocation.preload`)"
     DRILLS = Format.FOURTH, "leaders hash their rows for a drill (`messages.backups.HashStore`)"
 
     def __init__(self, since: Format, _description: str) -> None:

@@ -12,6 +12,7 @@ from restate_node.wire.service_commands import (
     completions,
     input,
     meaning,
+    state_name,
 )
 from restate_node.wire.service_notifications import (
     completion,
@@ -36,4 +37,5 @@ __all__ = [
     "notification_id",
     "outcome",
     "signal",
+    "state_name",
 ]

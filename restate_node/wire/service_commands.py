@@ -127,6 +127,13 @@ def command_name(entry: Entry) -> str:
     return parse(pb.RunCommandMessage, entry.payload).name
 
 
+def state_name(entry: Entry) -> str:
+    """The name that an eager or a lazy read of state has; raises MalformedMessage."""
+    if entry.kind == MessageType.GET_LAZY_STATE_COMMAND:
+        return _get_state(entry.payload).name
+    return _state_name(parse(pb.GetEagerStateCommandMessage, entry.payload).key)
+
+
 def _output(payload: bytes) -> Output:
     message = parse(pb.OutputCommandMessage, payload)
     match message.WhichOneof("result"):

@@ -52,6 +52,10 @@ class JournalCodec(Protocol):
         """The completion ids under which a command is answered."""
         ...
 
+    def state_name(self, entry: Entry) -> str:
+        """The name in an eager or a lazy read of state."""
+        ...
+
     def notification_id(self, entry: Entry) -> NotificationId: ...
 
     def outcome(self, entry: Entry) -> Outcome | None:

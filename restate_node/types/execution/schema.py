@@ -275,6 +275,8 @@ class ResolvedHandler:
     preload: tuple[str, ...] | None
     """See `Overrides.preload`."""
     retry: InvocationRetryOptions
+    tells_preload: bool = False
+    """Whether handler or service has chosen `preload`. Otherwise the size of the state counts."""
     is_session: bool = False
     """Its service has the metadata of a session object, whose attempts ignore the journal."""
 
@@ -406,6 +408,7 @@ def _resolve(
             own.abort_timeout_ms, around.abort_timeout_ms, defaults.abort_timeout_ms
         ),
         preload=(own if own.tells_preload else around).preload,
+        tells_preload=own.tells_preload or around.tells_preload,
         retry=own.retry.apply(around.retry.apply(defaults.retry)),
     )
 

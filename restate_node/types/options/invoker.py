@@ -109,6 +109,13 @@ class InvokerOptions:
     concurrent_invocations_limit: Annotated[
         int, reloaded(count("Invocations that run at a time on this node.", minimum=1))
     ] = 24_000
+    lazy_state_threshold_bytes: Annotated[
+        int,
+        size(
+            "An exclusive handler reads a larger state lazily. An entry counts at least 256 bytes.",
+            minimum=0,
+        ),
+    ] = 256 * 1024
     eager_state_size_limit_bytes: Annotated[
         int,
         size(

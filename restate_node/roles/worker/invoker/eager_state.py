@@ -16,7 +16,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.protocol.partition.tables import STATE, StateOwner, owner_prefix, successor
+from restate_node.protocol.invocation.preload import ENTRY_BYTES_MIN
+from restate_node.protocol.partition.tables import (
+    STATE,
+    StateOwner,
+    TableReader,
+    owner_prefix,
+    successor,
+)
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.protocol.partition.value_table import size_of
 from restate_node.roles.worker.invoker.context import RunContext
@@ -25,6 +32,27 @@ from restate_node.runtime.memory_budget import Share
 PAGE_ROWS_MAX: Final = 512
 READ_BYTES_PER_TURN_MAX: Final = 1024 * 1024
 """After a larger page, the loop gets a turn."""
+
+
+async def is_large(context: RunContext, owner: StateOwner) -> bool:
+    """Whether the state exceeds `lazy-state-threshold`. Reads no more than that."""
+    store, start = context.store, owner_prefix(STATE, owner)
+    left_bytes = context.services.options.lazy_state_threshold_bytes
+    if (small := store.small_state(start)) is not None:
+        return _weight(store, small.all()) > left_bytes
+    end = successor(start)
+    while page := store.scan(start, end, rows_max=PAGE_ROWS_MAX):
+        left_bytes -= _weight(store, page)
+        if left_bytes < 0:
+            return True
+        start = page[-1][0] + b"\x00"
+        del page
+        await asyncio.sleep(0)
+    return False
+
+
+def _weight(store: TableReader, rows: list[tuple[bytes, bytes]]) -> int:
+    return sum(max(ENTRY_BYTES_MIN, size_of(store, value)) for _, value in rows)
 
 
 class EagerState:

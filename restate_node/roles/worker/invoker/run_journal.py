@@ -1,6 +1,6 @@
 """Reads what an attempt begins with: the record of the invocation, its journal, and its state.
 
-    a long journal, page by page ─▶ eager state ─▶ the rest of the journal, in one turn
+    the journal, page by page ─▶ eager state ─▶ the rest of the journal, in one turn
 
 Stored entries never change, so the first two steps may take several turns of the loop. `run` owns
 one reader for all its attempts.
@@ -13,18 +13,21 @@ from contextlib import closing
 from typing import Final
 
 from restate_node.cluster.destination import Destination
+from restate_node.protocol.invocation.preload import Preload, preload_for
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_table import peek_entry, read_journal
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.tables import StateOwner
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.invoker.eager_state import EagerState
+from restate_node.roles.worker.invoker.eager_state import EagerState, is_large
 from restate_node.roles.worker.invoker.spans import (
     HEADERS_SEARCHED_BYTES,
     trace_headers,
 )
 from restate_node.runtime.memory_budget import Share
 from restate_node.runtime.services import Headers
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import (
     SessionBegin,
 )
@@ -85,29 +88,53 @@ class RunJournal:
     async def beginning(self, destination: Destination, failures: int) -> SessionBegin:
         """See `Run.beginning`. `failures` is the number of failures since the last entry."""
         record = self._record()
-        ahead = await self._read_ahead() if record.entries > ENTRIES_PER_TURN_MAX else []
+        chooses = destination.has_state and not destination.handler.tells_preload
+        left = 0 if chooses else ENTRIES_PER_TURN_MAX
+        ahead = await self._read_ahead(left) if record.entries > max(left, 1) else []
         if not destination.has_state:
             return await self._with_memory(destination, failures, ahead, None)
-        owner = owner_of(self._invocation, record)
-        with closing(EagerState(self._context, owner, destination.handler.preload)) as state:
+        owner, names = owner_of(self._invocation, record), destination.handler.preload
+        if chooses:
+            names = await self._preload(destination, owner, ahead)
+        with closing(EagerState(self._context, owner, names)) as state:
             await state.read(self._memory)
             return await self._with_memory(destination, failures, ahead, state)
 
-    async def _read_ahead(self) -> list[Entry]:
-        """Read most of a long journal, and hold memory for it. Stored entries never change."""
+    async def _preload(
+        self, destination: Destination, owner: StateOwner, journal: list[Entry]
+    ) -> tuple[str, ...] | None:
+        """The names of the state to send. None means all."""
+        services = self._context.services
+        choice = preload_for(journal, services.journal.state_name)
+        if isinstance(choice, tuple):
+            return choice
+        # A shared handler would see changes between its reads. Without both directions, each lazy
+        # read would cost a replay. And a leader of an older release would send all at a retry.
+        may_be_lazy = (
+            choice is Preload.BY_SIZE
+            and destination.handler.kind.may_write_state
+            and destination.is_bidirectional
+            and services.cluster_format.has(Feature.LAZY_STATE)
+        )
+        return () if may_be_lazy and await is_large(self._context, owner) else None
+
+    async def _read_ahead(self, left: int) -> list[Entry]:
+        """Read all but at most `left` entries, and hold memory for them. They never change."""
         journal: list[Entry] = []
         held_bytes = 0
         while True:
-            stop = len(journal) + ENTRIES_PER_TURN_MAX
-            if self._record().entries <= stop:
+            entries = self._record().entries
+            if entries - len(journal) <= left:
                 return journal
+            stop = min(entries, len(journal) + ENTRIES_PER_TURN_MAX)
             page = read_journal(self._context.store, self._invocation, stop, len(journal))
             assert page, "a journal has the entries that its record counts"
             size_bytes = held_bytes + sum(len(entry.payload) for entry in page)
             if self._memory.hold_now(size_bytes):
                 journal += page
                 held_bytes = size_bytes
-                await asyncio.sleep(0)
+                if stop < entries:
+                    await asyncio.sleep(0)
             else:
                 del page  # others need the memory
                 await self._memory.hold(size_bytes)
