@@ -69,8 +69,8 @@ check-rules: style
 test-slow: $(VENV)/installed-dev ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
 
-sim: $(VENV)/installed-dev ## simulated clusters with faults, two at a time: make sim SEEDS=200
-	$(BIN)/python -m restate_node.sim --seeds 1-$(SEEDS) $(ARGS)
+sim: $(VENV)/installed-dev ## all four simulators, two seeds at a time: make sim SEEDS=200
+	$(BIN)/python -m restate_node.sim all --seeds 1-$(SEEDS) $(ARGS)
 
 chaos: $(VENV)/installed-dev ## three real nodes with faults, under a checked load: make chaos MINUTES=30 SEED=7
 	@exec $(BIN)/python -m tests.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)

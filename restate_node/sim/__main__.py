@@ -1,9 +1,10 @@
-"""`python -m restate_node.sim`: runs seeds, and prints the last events of those that fail.
+"""`python -m restate_node.sim [cluster|restoring|hosts|diagnosis|all]`: runs seeds of a simulator.
 
     --seed 7 --verbose           one run, one line per event
     --seeds 1-50                 many runs, two at a time
     --seeds 1-200 --mutant NAME  with this bug in the product, until a seed finds it
     --list-mutants               the names of these bugs
+    --find-mutants               a seed for each of them
 
 The exit code is 1 if a seed failed (with a mutant: if none did).
 """
@@ -13,16 +14,23 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
+from functools import partial
 from multiprocessing import get_context
-from typing import Final
+from typing import Final, TypeVar
 
 from restate_node.runtime.terminal import print_any_text
 from restate_node.sim.faults.budget import QUIET, Budget
 from restate_node.sim.history.timeline import LEGEND
-from restate_node.sim.run import Report, RunOptions, known_mutants, run_seed
+from restate_node.sim.run import RunOptions
+from restate_node.sim.simulators import SIMULATORS, SeedResult, failure_text, run_silently
+
+__all__ = ["failure_text", "main", "seed_range"]
+
+Job = TypeVar("Job")
+Done = TypeVar("Done")
 
 PROCESSES_DEFAULT: Final = 2
 SEEDS_MAX: Final = 1_000_000
@@ -31,35 +39,46 @@ SEEDS_MAX: Final = 1_000_000
 def main(arguments: Sequence[str] | None = None) -> int:
     """The command; returns the exit code."""
     print_any_text()
-    options = _parser().parse_args(arguments)
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    names = [name for name in SIMULATORS if options.simulator in (name, "all")]
+    if options.mutant is not None:
+        names = [name for name in names if options.mutant in SIMULATORS[name].mutants()]
+    if not names:
+        parser.error(f"{options.simulator} has no mutant {options.mutant}: see --list-mutants")
+    if names != ["cluster"] and (options.quiet or options.until or options.steps):
+        parser.error("--quiet, --until and --steps are only for the simulator cluster")
+    if options.find_mutants and not SIMULATORS["cluster"].mutants():
+        parser.error("an installed package has no mutants: run this in the source tree")
+    action = _run
     if options.list_mutants:
-        for mutant in known_mutants().values():
-            print(f"{mutant.name}\n    {mutant.mistake}")
-        return 0
-    seeds = options.seeds or range(options.seed, options.seed + 1)
-    runs = [_run_options(seed, options) for seed in seeds]
-    if options.verbose:
-        return max(_verbose(run) for run in runs)
-    return _many(runs, options.processes)
+        action = _list
+    elif options.find_mutants:
+        action = _find
+    are_good: list[bool] = []
+    for name in names:
+        if len(names) > 1:
+            print(f"\n{name}", flush=True)
+        are_good.append(action(name, options))
+    return 0 if all(are_good) else 1
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m restate_node.sim",
-        description="A cluster of real nodes in one process: time, chance and faults from a seed.",
+        description="Clusters of real nodes in one process: time, chance and faults from a seed.",
     )
-    parser.add_argument("--seed", type=int, default=1, help="the run to make (default 1)")
-    parser.add_argument("--seeds", type=seed_range, metavar="A-B", help="all runs from A to B")
-    parser.add_argument("--until", type=float, metavar="SECONDS", help="virtual time with faults")
-    parser.add_argument("--steps", type=int, metavar="N", help="give a run up after so many steps")
-    parser.add_argument("--quiet", action="store_true", help="no faults at all")
-    names = sorted(known_mutants())
-    parser.add_argument("--mutant", "--plant", choices=names, help="put this bug into the system")
-    parser.add_argument("--list-mutants", "--list-plants", action="store_true", help="list them")
-    parser.add_argument("--verbose", action="store_true", help="one line per event, as it happens")
-    parser.add_argument(
-        "--processes", type=int, default=PROCESSES_DEFAULT, help="runs at a time (default 2)"
-    )
+    add = parser.add_argument
+    add("simulator", nargs="?", choices=[*SIMULATORS, "all"], default="cluster", help="(cluster)")
+    add("--seeds", "--seed", type=seed_range, metavar="A-B", help="one seed, or a range (1)")
+    add("--until", type=float, metavar="SECONDS", help="virtual time with faults")
+    add("--steps", type=int, metavar="N", help="give a run up after so many steps")
+    add("--quiet", action="store_true", help="no faults at all")
+    add("--mutant", "--plant", metavar="NAME", help="put this bug into the system")
+    add("--list-mutants", "--list-plants", action="store_true", help="list these bugs")
+    add("--find-mutants", action="store_true", help="search a seed for each, and print their table")
+    add("--verbose", action="store_true", help="one line per event, as it happens")
+    add("--processes", type=int, default=PROCESSES_DEFAULT, help="runs at a time (2)")
     return parser
 
 
@@ -84,81 +103,73 @@ def _run_options(seed: int, options: argparse.Namespace) -> RunOptions:
     return run if options.steps is None else replace(run, steps_max=options.steps)
 
 
-# ---------------------------------------------------------------- telling
+def _list(name: str, options: argparse.Namespace) -> bool:
+    for mutant in SIMULATORS[name].mutants().values():
+        print(f"{mutant.name}\n    {mutant.mistake}")
+    return True
 
 
-def _verbose(run: RunOptions) -> int:
-    print(LEGEND)
-    report = run_seed(run, print)
-    print()
-    print(_summary(report))
-    if not report.is_green:
-        print(failure_text(report, run.mutant))
-    return 0 if report.is_green else 1
-
-
-def _many(runs: list[RunOptions], processes: int) -> int:
+def _run(name: str, options: argparse.Namespace) -> bool:
     """Run all seeds. With a mutant, stop as soon as it is found."""
-    started = time.monotonic()
-    failed: list[int] = []
-    planted = runs[0].mutant
-    for done, report in enumerate(_reports(runs, processes), 1):
-        print(f"{done}/{len(runs)}  {_summary(report)}", flush=True)
-        if report.is_green:
-            continue
-        failed.append(report.seed)
-        print(failure_text(report, planted), flush=True)
-        if planted is not None:
-            print(f"found {planted} with seed {report.seed}, after {done} seeds")
-            return 0
+    simulator, mutant, started = SIMULATORS[name], options.mutant, time.monotonic()
+    runs = [_run_options(seed, options) for seed in options.seeds or [1]]
+    if options.verbose:
+        print(LEGEND)
+        coming = (simulator.run(run, print) for run in runs)
+    else:
+        coming = _side_by_side(partial(run_silently, name), runs, options.processes)
+    results: list[SeedResult] = []
+    for result in coming:
+        results.append(result)
+        verdict = "FAILED" if result.findings else "ok    "
+        place = f"{len(results)}/{len(runs)}  seed {result.seed:<6}"
+        print(f"{place} {verdict}  {result.summary}", flush=True)
+        if result.findings:
+            print(result.story or "\n".join(f"  {line}" for line in result.findings), flush=True)
+            if mutant is not None:
+                print(f"found {mutant} with seed {result.seed}, after {len(results)} seeds")
+                return True
+    failed = [result.seed for result in results if result.findings]
     minutes = (time.monotonic() - started) / 60
     print(f"{len(runs)} seeds in {minutes:.1f} min, {len(failed)} failed: {failed or 'none'}")
-    if planted is not None:
-        print(f"{planted} was not found")
-        return 1
-    return 1 if failed else 0
+    if mutant is not None:
+        print(f"{mutant} was not found")
+        return False
+    return simulator.conclude(results) and not failed
 
 
-def _reports(runs: list[RunOptions], processes: int) -> Iterator[Report]:
-    """Yield the reports in the order of the seeds."""
-    if processes <= 1 or len(runs) == 1:
-        yield from map(run_seed, runs)
+def _find(name: str, options: argparse.Namespace) -> bool:
+    """Search a seed for each mutant, and print the table `FIRST_SEEDS`."""
+    from restate_node.sim.mutants.first_seeds import RARE, find_seed
+
+    mutants = [one for one in sorted(SIMULATORS[name].mutants()) if one not in RARE]
+    if options.mutant is not None:
+        mutants = [options.mutant]
+    search = partial(find_seed, name, seeds=options.seeds)
+    found: dict[str, int] = {}
+    for mutant, seed in zip(
+        mutants, _side_by_side(search, mutants, options.processes), strict=True
+    ):
+        print(f"{mutant}: {'NOT FOUND' if seed is None else f'seed {seed}'}", flush=True)
+        if seed is not None:
+            found[mutant] = seed
+    if name == "cluster":
+        rows = [f'    "{mutant}": {seed},' for mutant, seed in found.items() if seed != 1]
+        print("FIRST_SEEDS: Final = {", *rows, "}", sep="\n")
+    print(f"{len(found)} of {len(mutants)} mutants found")
+    return len(found) == len(mutants)
+
+
+def _side_by_side(work: Callable[[Job], Done], jobs: list[Job], processes: int) -> Iterator[Done]:
+    """Yield the results in the order of the jobs."""
+    if processes <= 1 or len(jobs) <= 1:
+        yield from map(work, jobs)
         return
     with ProcessPoolExecutor(processes, mp_context=get_context("spawn")) as pool:
         try:
-            yield from pool.map(run_seed, runs)
+            yield from pool.map(work, jobs)
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
-
-
-def _summary(report: Report) -> str:
-    verdict = "ok    " if report.is_green else "FAILED"
-    return (
-        f"seed {report.seed:<6} {verdict}  {len(report.faults)} faults, "
-        f"{report.acknowledged} records, {report.patched} commands, {report.swapped} swaps, "
-        f"{report.answered} calls, "
-        f"{report.seconds:.1f}s in {report.steps} steps, trace {report.trace_hash[:12]}"
-    )
-
-
-def failure_text(report: Report, mutant: str | None = None) -> str:
-    """The violations, the last events and faults, and the command that repeats the run."""
-    planted = "" if mutant is None else f" --mutant {mutant}"
-    lines = [
-        "",
-        f"seed {report.seed} failed",
-        *(f"  {finding}" for finding in report.findings),
-        "",
-        f"the last {len(report.story)} events:",
-        *report.story,
-        "",
-        "faults, by seconds since the trouble began:",
-        *(f"  {fault.at:7.3f}  {fault}" for fault in report.faults),
-        "",
-        f"replay: python -m restate_node.sim --seed {report.seed}{planted} --verbose",
-        "",
-    ]
-    return "\n".join(lines)
 
 
 if __name__ == "__main__":

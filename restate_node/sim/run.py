@@ -8,17 +8,15 @@ A run is a function of its options: same options, same trace hash, in any proces
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from restate_node.cluster.membership import Membership
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed, simulate
-from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed
 from restate_node.runtime.simulated.streams import Streams
-from restate_node.runtime.simulated.substitution import Substitution, substituted
+from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.checkers import disks_bounded
 from restate_node.sim.checkers.applied_reaches_tail import CAUGHT_UP_SECONDS_MAX
 from restate_node.sim.checkers.catalog import CHECKERS, CONTROL_CHECKERS, TRUTH_CHECKERS
@@ -64,6 +62,7 @@ from restate_node.sim.probes.cluster import Probes, RecordProbe, dump_state
 from restate_node.sim.probes.disks import survey_disks
 from restate_node.sim.probes.flow import FlowProbe
 from restate_node.sim.probes.invocations import JournalProbe
+from restate_node.sim.running import run_to_end
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
     MANY_PARTITIONS_PROBABILITY,
@@ -480,27 +479,10 @@ def known_mutants() -> Mapping[str, Mutant]:
 
 def run_seed(options: RunOptions, sink: Sink | None = None) -> Report:
     """A whole run."""
-    gc.collect()  # the previous world has reference cycles: hundreds would pile up
-    runs: list[SimulatedRun] = []
-    logs = NodeLogs()
-
-    async def main(loop: SimLoop) -> None:
-        run = SimulatedRun(loop, options, sink)
-        runs.append(run)
-        logs.listener = run.logged
-        try:
-            with substituted(run.substitutions()):
-                await run.main()
-        finally:
-            logs.listener = None
-
     bug = () if options.mutant is None else known_mutants()[options.mutant].substitutions
-    with logs.captured(), substituted(bug):
-        try:
-            simulate(options.seed, main, LoopOptions(steps_max=options.steps_max))
-        except SimulationFailed as error:
-            runs[0].failed(error)
-    return _report(options, runs[0])
+    limits = LoopOptions(steps_max=options.steps_max)
+    run = run_to_end(lambda loop: SimulatedRun(loop, options, sink), options.seed, bug, limits)
+    return _report(options, run)
 
 
 def _report(options: RunOptions, run: SimulatedRun) -> Report:

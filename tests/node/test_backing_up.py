@@ -18,9 +18,8 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.substitution import substituted
 from restate_node.sim.restoring.bank import Bank, idle_stores
-from restate_node.sim.restoring.run import PACE
 from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
-from restate_node.sim.restoring.stage import Stage
+from restate_node.sim.restoring.stage import PACE, Stage
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.types.backups import BackupError, Progress
 from restate_node.types.execution.schema import Schema

@@ -23,12 +23,11 @@ from restate_node.sim.faults.storage import (
 )
 from restate_node.sim.load import Kind, Load
 from restate_node.sim.mutants.catalog import MUTANTS
+from restate_node.sim.mutants.first_seeds import FIRST_SEEDS, RARE, SEEDS_MAX, TELLING, find_seed
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import MANY_PARTITIONS, Losses, Pace, Scenario, SnapshotPolicy
 from restate_node.sim.world import WorldOptions
 from restate_node.types.options.choices import DurabilityMode
-
-SEEDS_MAX = 300
 
 
 @dataclass
@@ -73,30 +72,6 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
         if "value" not in captured:
             original = getattr(substitution.owner, substitution.name)
             signature(captured["substitute"]).bind(original, *signature(original).parameters)
-
-
-FIRST_SEEDS = {
-    "ack-before-fsync": 175,
-    "batch-overtakes-backlog": 4,
-    "full-backlog-acknowledges": 4,
-    "hasty-founder": 92,
-    "highest-offset-is-new": 4,
-    "journal-entry-overwritten": 69,
-    "killed-keeps-key": 141,
-    "lock-released-early": 12,
-    "name-is-one-node": 2,
-    "patch-under-handler": 246,
-    "queued-run-forgotten": 9,
-    "reference-without-value": 57,
-    "rot-unnoticed": 72,
-    "schedule-resumes-at-last-run": 14,
-    "skip-epoch-check": 4,
-    "skip-trim-gap": 230,
-    "slow-is-dead": 95,
-    "timer-early": 12,
-    "trim-past-durable-point": 173,
-}
-"""Where the search for a mutant begins. An outdated seed only makes it longer."""
 
 
 def first_failure(name: str) -> Report:
@@ -243,41 +218,14 @@ def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
     assert run_seed(RunOptions(failed.seed, None, world, budget)).is_green
 
 
-TELLING = {
-    "leaders-swing": ("C2", 10),
-    "leaders-uncounted": ("C4", 174),
-    "damaged-store-stays": ("C7", 15),
-    "members-count-as-copies": ("C8", 3),
-    "missed-trim-is-kept": ("D1", 68),
-    "late-report-counts": ("P11", 9),
-    "attach-loses-outcome": ("P12", 4),
-    "pause-is-only-said": ("P13", 7),
-    "start-before-durable": ("P14", 4),
-    "successor-repeats-ids": ("P10", 4),
-    "no-detour": ("V5", 2),
-    "tokens-pile-up": ("F2", 22),
-    "last-come-first-served": ("F3", 4),
-    "schedule-continues-from-now": ("T1", 14),
-}
-"""The checker that reports it, and a seed at which to begin: not every run has an occasion."""
+def test_each_rare_bug_has_an_occasion() -> None:
+    """Goal: no mutant is left out of both searches. Method: compare the tables."""
+    assert sorted(RARE) == sorted(OCCASIONS)
+    assert MUTANTS.keys() >= {*RARE, *TELLING, *FIRST_SEEDS}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", TELLING)
-def test_checkers_find_what_they_are_for(name: str) -> None:
-    """Goal: a checker has teeth of its own, whichever others tell, too. Method: seeds until it
-    does.
-    """
-    checker, first = TELLING[name]
-    for seed in range(first, first + SEEDS_MAX):
-        report = run_seed(RunOptions(seed, mutant=name))
-        if any(finding.startswith(f"{checker} violated") for finding in report.findings):
-            return
-    raise AssertionError(f"{checker} does not find {name}")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in OCCASIONS | TELLING])
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in RARE])
 def test_every_planted_bug_is_found(name: str) -> None:
     """Goal: no checker is blind. Method: seeds until one fails, for each other mutant."""
-    assert first_failure(name).findings
+    assert find_seed("cluster", name) is not None

@@ -7,6 +7,7 @@ import pytest
 from restate_node.sim.__main__ import failure_text, main
 from restate_node.sim.faults.budget import QUIET, Budget
 from restate_node.sim.run import RunOptions, run_seed
+from restate_node.sim.simulators import SIMULATORS, SeedResult, Simulator
 
 SHORT = Budget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 
@@ -54,3 +55,30 @@ def test_the_command_refuses_nonsense() -> None:
     for text in ("5-1", "x", "1-x"):
         with pytest.raises(SystemExit):
             main(["--seeds", text])
+
+
+def test_the_command_refuses_flags_of_another_simulator(capsys: pytest.CaptureFixture[str]) -> None:
+    """Goal: no flag is ignored. Method: a mutant and a flag that only `cluster` has."""
+    for flags in (["--mutant", "ack-before-fsync"], ["--quiet"]):
+        with pytest.raises(SystemExit):
+            main(["hosts", *flags])
+        assert flags[-1] in capsys.readouterr().err.splitlines()[-1]
+    assert main(["all", "--list-mutants"]) == 0
+    assert "cut-loses-message" in capsys.readouterr().out
+
+
+def test_the_command_finds_mutants(monkeypatch, capsys: pytest.CaptureFixture[str]) -> None:
+    """Goal: it prints the first seed at which the right checker reports, or fails. Method: a
+    simulator whose findings depend on the seed alone.
+    """
+
+    def run(options: RunOptions, _: object) -> SeedResult:
+        findings = {3: ("L2 violated",), 5: ("V5 violated",)}.get(options.seed, ())
+        return SeedResult(options.seed, "", findings)
+
+    monkeypatch.setitem(SIMULATORS, "cluster", Simulator(run, "catalog"))
+    assert main(["--find-mutants", "--mutant", "no-detour"]) == 0
+    assert '"no-detour": 5,' in capsys.readouterr().out
+    assert main(["--find-mutants", "--processes", "1", "--seeds", "1-4"]) == 1
+    printed = capsys.readouterr().out
+    assert '"timer-early": 3,' in printed and "no-detour: NOT FOUND" in printed

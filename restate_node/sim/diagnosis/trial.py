@@ -8,8 +8,7 @@ The checkers are those of a cluster at rest. They read the simulated machines, a
 from __future__ import annotations
 
 import asyncio
-import gc
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -20,9 +19,8 @@ from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.protocol.diagnosis.documents import joined
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.runtime.simulated.hosts import Life, SimClock
-from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import substituted
+from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
+from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.checkers import nodesets_satisfy, outage_ends, redundancy_returns
 from restate_node.sim.checkers.checker import violations
 from restate_node.sim.diagnosis.causes import CAUSES, Cause, Scene
@@ -31,10 +29,11 @@ from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.cluster import ClusterSeen
 from restate_node.sim.history.events import Healed, History, PatchAcknowledged
 from restate_node.sim.history.recorder import Recorder
-from restate_node.sim.history.timeline import Timeline
+from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.load import Kind, Load
 from restate_node.sim.operating.console import Console
 from restate_node.sim.operating.survey import survey
+from restate_node.sim.running import run_to_end
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.sim.workloads import invocations, registration, state_writes
 from restate_node.sim.workloads.handlers import Handlers
@@ -68,7 +67,7 @@ class Outcome:
 
 
 class _Trial:
-    def __init__(self, loop: SimLoop, seed: int, cause: Cause) -> None:
+    def __init__(self, loop: SimLoop, seed: int, cause: Cause, sink: Sink | None) -> None:
         self.outcome = Outcome(seed, cause.name)
         self._loop, self._cause = loop, cause
         self._rng = rng = loop.streams.stream("trial")
@@ -82,7 +81,8 @@ class _Trial:
         self.scenario = Scenario(policy, load=LOAD)
         hosts = tuple(f"n{number}" for number in range(1, rng.choice((3, 3, 3, 4)) + 1))
         options = WorldOptions(hosts, partitions=rng.choice((2, 3)), scenario=self.scenario)
-        self._recorder = recorder = Recorder(loop, Timeline(loop.trace))
+        self._timeline = Timeline(loop.trace, sink)
+        self._recorder = recorder = Recorder(loop, self._timeline)
         self._world = World(loop, options, recorder, lambda _: None, self._serve)
         self._console = Console(self._world, rng, self.outcome.false_alarms.append)
         now_ms = SimClock(loop).unix_ms
@@ -99,7 +99,16 @@ class _Trial:
         self._tasks.append(self._loop.spawn(life.incarnation, work, "trial"))
         return self._tasks[-1]
 
-    async def run(self) -> None:
+    def substitutions(self) -> Sequence[Substitution]:
+        return self.scenario.pace.substitutions()
+
+    def logged(self, who: str, level: str, text: str) -> None:
+        self._timeline.add(self._recorder.now(), who, level, text)
+
+    def failed(self, error: SimulationFailed) -> None:
+        raise error
+
+    async def main(self) -> None:
         world, outcome = self._world, self.outcome
         await form_cluster(world, world.options.forms, self._rng)
         await asyncio.sleep(FORMING_SECONDS)
@@ -167,17 +176,7 @@ async def _write(life: NodeLife) -> None:
                 life.record(PatchAcknowledged, partition.id, done.lsn)
 
 
-def run_trial(seed: int) -> Outcome:
+def run_trial(seed: int, sink: Sink | None = None) -> Outcome:
     """The seeds take the causes in turn."""
-    gc.collect()
-
-    async def main(loop: SimLoop) -> None:
-        trial = _Trial(loop, seed, CAUSES[seed % len(CAUSES)])
-        outcomes.append(trial.outcome)
-        with substituted(trial.scenario.pace.substitutions()):
-            await trial.run()
-
-    outcomes: list[Outcome] = []
-    with NodeLogs().captured():
-        simulate(seed, main)
-    return outcomes[0]
+    cause = CAUSES[seed % len(CAUSES)]
+    return run_to_end(lambda loop: _Trial(loop, seed, cause, sink), seed).outcome

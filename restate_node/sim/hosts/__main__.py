@@ -1,27 +1,13 @@
-"""`python -m restate_node.sim.hosts`: runs seeds in which hosts have several members.
-
-`sim.seed_command` has the flags and the exit code.
-"""
-
-from __future__ import annotations
+"""Another name of `python -m restate_node.sim hosts`."""
 
 import sys
-from collections.abc import Sequence
 
-from restate_node.runtime.simulated.substitution import Substitution
-from restate_node.sim.history.timeline import Sink
-from restate_node.sim.hosts.run import run_seed
-from restate_node.sim.seed_command import run_seeds
+from restate_node.sim import __main__ as command
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: list[str] | None = None) -> int:
     """The command; returns the exit code."""
-    return run_seeds("hosts", "hosts", _run, arguments)
-
-
-def _run(seed: int, bug: Sequence[Substitution], sink: Sink | None) -> tuple[str, Sequence[str]]:
-    outcome = run_seed(seed, bug, sink)
-    return f"{outcome.members} members, {outcome.transfers} transfers", outcome.findings
+    return command.main(["hosts", *(sys.argv[1:] if arguments is None else arguments)])
 
 
 if __name__ == "__main__":

@@ -11,7 +11,6 @@ W3  the other hosts then serve all partitions, and can retire the lost one with 
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,14 +21,13 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed, simulate
-from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import Substitution, substituted
+from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
-from restate_node.sim.restoring.run import FINDINGS_MAX, PACE
 from restate_node.sim.restoring.site import NodeDied, NotReached, Site, SiteOptions, until
 from restate_node.sim.restoring.stage import Stage
+from restate_node.sim.running import run_to_end
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.grpc_status import GrpcError
 from restate_node.types.options.backup import BackupOptions
@@ -56,6 +54,8 @@ class Outcome:
 class _Run(Stage):
     """A machine of the world is a member here: `a`, `a2` and `a3` share the host `a`."""
 
+    progress_code = "W3"
+
     def __init__(self, loop: SimLoop, sink: Sink | None) -> None:
         super().__init__(loop, sink)
         sizes = zip(HOSTS, (self.rng.randint(least, 3) for least in (2, 1, 1)), strict=True)
@@ -71,7 +71,7 @@ class _Run(Stage):
         self._ids: dict[str, PlainNodeId] = {}
         self.bank = Bank(self._site, loop.streams.stream("bank"), self.findings)
 
-    async def main(self) -> None:
+    async def play(self) -> None:
         await self._start()
         busy = asyncio.ensure_future(self.bank.keep_busy(self._site, TRANSFER_PAUSE_SECONDS))
         for _ in range(FAULTS):
@@ -179,25 +179,5 @@ class _Run(Stage):
 
 def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
     """A whole run."""
-    gc.collect()
-    runs: list[_Run] = []
-    logs = NodeLogs()
-
-    async def main(loop: SimLoop) -> None:
-        runs.append(run := _Run(loop, sink))
-        logs.listener = run.logged
-        try:
-            await run.main()
-        except NotReached as failure:
-            run.findings.append(f"W3 violated: {failure}")
-        finally:
-            logs.listener = None
-
-    with logs.captured(), substituted([*PACE.substitutions(), *bug]):
-        try:
-            simulate(seed, main)
-        except SimulationFailed as error:
-            runs[0].findings.append(f"{type(error).__name__}: {error}")
-    run = runs[0]
-    findings = tuple(dict.fromkeys(run.findings))[:FINDINGS_MAX]
-    return Outcome(findings, run.member_count, len(run.bank.transfers))
+    run = run_to_end(lambda loop: _Run(loop, sink), seed, bug)
+    return Outcome(run.first_findings(), run.member_count, len(run.bank.transfers))

@@ -73,7 +73,7 @@ class ProvingRun(Stage):
 
     restores = 0
 
-    async def main(self) -> None:
+    async def play(self) -> None:
         self._site = self.site(SiteOptions(("n1",), self.rng.choice((1, 2)), OPTIONS))
         self._bucket = bucket = self._site.world.bucket
         self._bank = Bank(self._site, self.loop.streams.stream("bank"), self.findings)

@@ -13,11 +13,10 @@ B5  at further random times, the restored stores have lost and invented no messa
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 from restate_node.protocol.backup.ranges import Catalog
 from restate_node.protocol.partition import value_table
@@ -27,10 +26,8 @@ from restate_node.roles.worker.backup.restoration import restore
 from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed, simulate
-from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.objects import ObjectFaults
-from restate_node.runtime.simulated.substitution import Substitution, replaced, substituted
+from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.messages import wrong_messages
@@ -45,22 +42,17 @@ from restate_node.sim.restoring.site import (
     until,
 )
 from restate_node.sim.restoring.stage import Stage
-from restate_node.sim.scenario import Pace
+from restate_node.sim.running import run_to_end
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX
 from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
 from restate_node.wire import service_pieces
 
-Run = TypeVar("Run", "_Run", ProvingRun)
-
-PACE: Final = Pace(flush=0.5, durability=0.3)
-"""Logs are trimmed within a second or two."""
 TRANSFER_PAUSE_SECONDS: Final = 0.1
 FAULTS: Final = 2
 FAULT_SECONDS_MAX: Final = 2.0
 QUIET_SECONDS: Final = 1.5
 FURTHER_CUTS: Final = 6
 RESTORES_MAX: Final = 30
-FINDINGS_MAX: Final = 10
 TOLERANCE_MS: Final = 2 * CLOCK_SKEW_MS_MAX
 LOST_MS_MAX: Final = 5 * BACKUP.upload_interval_ms
 BUCKET_FAULTS: Final = ObjectFaults(0.1, 0.1, 0.05, 0.05)
@@ -81,7 +73,7 @@ class _Run(Stage):
     summary: RestoreSummary | None = None
     transfers = 0
 
-    async def main(self) -> None:
+    async def play(self) -> None:
         partitions = self.rng.choice((2, 3, 4))
         old = self.site(SiteOptions(("n1", "n2", "n3"), partitions))
         bank = Bank(old, self.loop.streams.stream("bank"), self.findings)
@@ -195,40 +187,15 @@ def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = No
         replaced(service_pieces, "INLINE_BYTES_MAX", 2),
         replaced(value_table, "KEPT_MS", 1500),
     ]
-    run = _simulated(_Run, seed, [*(() if seed % 3 else pieces), *bug], sink)
-    return Outcome(_first(run.findings), run.summary, run.transfers, run.loop.log.digest())
+    if seed % 3 == 0:
+        bug = [*pieces, *bug]
+    run = run_to_end(lambda loop: _Run(loop, sink), seed, bug)
+    return Outcome(run.first_findings(), run.summary, run.transfers, run.loop.log.digest())
 
 
 def prove_seed(
     seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None
 ) -> tuple[int, tuple[str, ...]]:
     """A run of `proving`. Returns the number of its restores, and its findings."""
-    run = _simulated(ProvingRun, seed, bug, sink)
-    return run.restores, _first(run.findings)
-
-
-def _simulated(kind: type[Run], seed: int, bug: Sequence[Substitution], sink: Sink | None) -> Run:
-    gc.collect()
-    runs: list[Run] = []
-    logs = NodeLogs()
-
-    async def main(loop: SimLoop) -> None:
-        runs.append(run := kind(loop, sink))
-        logs.listener = run.logged
-        try:
-            await run.main()
-        except NotReached as failure:
-            run.findings.append(f"B4 violated: {failure}")
-        finally:
-            logs.listener = None
-
-    with logs.captured(), substituted([*PACE.substitutions(), *bug]):
-        try:
-            simulate(seed, main)
-        except SimulationFailed as error:
-            runs[0].findings.append(f"{type(error).__name__}: {error}")
-    return runs[0]
-
-
-def _first(findings: Sequence[str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(findings))[:FINDINGS_MAX]
+    run = run_to_end(lambda loop: ProvingRun(loop, sink), seed, bug)
+    return run.restores, run.first_findings()

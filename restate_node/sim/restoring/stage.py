@@ -2,26 +2,39 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Final
+
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.verification import verify
 from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
 from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.restoring.site import (
     URL,
+    NotReached,
     Site,
     SiteOptions,
 )
+from restate_node.sim.scenario import Pace
 from restate_node.types.backups import Progress
+
+PACE: Final = Pace(flush=0.5, durability=0.3)
+"""Logs are trimmed within a second or two."""
+FINDINGS_MAX: Final = 10
 
 
 class Stage:
-    """What the runs of the simulator and the tests of single cases share."""
+    """What the runs of the simulator and the tests of single cases share; see `Runnable`."""
+
+    progress_code = "B4"
+    """The invariant that is violated if the cluster does not reach a state in time."""
 
     def __init__(self, loop: SimLoop, sink: Sink | None = None) -> None:
         self.loop = loop
@@ -31,6 +44,25 @@ class Stage:
         self.clock = SimClock(loop)
         self._recorder = Recorder(loop, self.timeline)
         self.operator = loop.boot("operator")
+
+    async def play(self) -> None:
+        """The steps of a run. Raises NotReached."""
+        raise NotImplementedError
+
+    async def main(self) -> None:
+        try:
+            await self.play()
+        except NotReached as failure:
+            self.findings.append(f"{self.progress_code} violated: {failure}")
+
+    def substitutions(self) -> Sequence[Substitution]:
+        return PACE.substitutions()
+
+    def failed(self, error: SimulationFailed) -> None:
+        self.findings.append(f"{type(error).__name__}: {error}")
+
+    def first_findings(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(self.findings))[:FINDINGS_MAX]
 
     def site(self, options: SiteOptions, beside: Site | None = None) -> Site:
         """Start the nodes of a cluster."""

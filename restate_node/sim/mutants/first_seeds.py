@@ -1,0 +1,98 @@
+"""Which seed finds each mutant of the simulator `cluster`, for `tests/sim` and `--find-mutants`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from restate_node.sim.run import RunOptions
+from restate_node.sim.simulators import run_silently
+
+SEEDS_MAX: Final = 300
+FIRST_SEEDS: Final = {
+    "ack-before-fsync": 175,
+    "attach-loses-outcome": 4,
+    "batch-overtakes-backlog": 4,
+    "damaged-store-stays": 15,
+    "full-backlog-acknowledges": 4,
+    "hasty-founder": 92,
+    "highest-offset-is-new": 4,
+    "journal-entry-overwritten": 69,
+    "killed-keeps-key": 141,
+    "last-come-first-served": 4,
+    "late-report-counts": 9,
+    "leaders-swing": 10,
+    "leaders-uncounted": 174,
+    "lock-released-early": 12,
+    "members-count-as-copies": 3,
+    "missed-trim-is-kept": 68,
+    "name-is-one-node": 2,
+    "no-detour": 2,
+    "patch-under-handler": 246,
+    "pause-is-only-said": 7,
+    "queued-run-forgotten": 9,
+    "reference-without-value": 57,
+    "rot-unnoticed": 72,
+    "schedule-continues-from-now": 14,
+    "schedule-resumes-at-last-run": 14,
+    "skip-epoch-check": 4,
+    "skip-trim-gap": 230,
+    "slow-is-dead": 95,
+    "start-before-durable": 4,
+    "successor-repeats-ids": 4,
+    "timer-early": 12,
+    "tokens-pile-up": 22,
+    "trim-past-durable-point": 173,
+}
+"""As `--find-mutants` prints it; 1 if a name is missing. An outdated seed only costs time."""
+TELLING: Final = {
+    "leaders-swing": "C2",
+    "leaders-uncounted": "C4",
+    "damaged-store-stays": "C7",
+    "members-count-as-copies": "C8",
+    "missed-trim-is-kept": "D1",
+    "late-report-counts": "P11",
+    "attach-loses-outcome": "P12",
+    "pause-is-only-said": "P13",
+    "start-before-durable": "P14",
+    "successor-repeats-ids": "P10",
+    "no-detour": "V5",
+    "tokens-pile-up": "F2",
+    "last-come-first-served": "F3",
+    "schedule-continues-from-now": "T1",
+}
+"""These test one checker, so the findings of other checkers do not count."""
+RARE: Final = (
+    "cancel-wakes-nobody",
+    "data-loss-node-authoritative",
+    "drained-worker-is-eligible",
+    "effect-applied-twice",
+    "future-is-false",
+    "hasty-controller",
+    "import-short-file",
+    "latest-without-condition",
+    "leaders-pile-up",
+    "lost-outbox-message",
+    "lowering-is-ignored",
+    "older-copy-serves",
+    "one-slot-too-many",
+    "raft-commits-alone",
+    "read-only-in-nodesets",
+    "read-without-round",
+    "restart-is-only-said",
+    "silence-is-health",
+    "update-forgets-waiting-run",
+)
+"""Few seeds reveal these. `tests/sim/test_mutants.py` has a cluster and faults for each."""
+
+
+def find_seed(simulator: str, mutant: str, seeds: Iterable[int] | None = None) -> int | None:
+    """The first of the seeds that finds the mutant. By default, the known seed is tried first."""
+    is_cluster = simulator == "cluster"
+    code = TELLING.get(mutant, "") if is_cluster else ""
+    known = FIRST_SEEDS.get(mutant, 1) if is_cluster else 1
+    for seed in seeds or dict.fromkeys([known, *range(1, SEEDS_MAX + 1)]):
+        findings = run_silently(simulator, RunOptions(seed, mutant)).findings
+        if any(not code or finding.startswith(f"{code} violated") for finding in findings):
+            return seed
+    return None

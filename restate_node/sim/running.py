@@ -1,0 +1,62 @@
+"""Runs one seed of any simulator: with its loop, the log of its nodes, and a bug in the product."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable, Sequence
+from typing import Protocol, TypeVar
+
+from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed, simulate
+from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.runtime.simulated.substitution import Substitution, substituted
+
+
+class Runnable(Protocol):
+    """The parts of a run."""
+
+    def substitutions(self) -> Sequence[Substitution]:
+        """What the run changes in the product, such as its intervals."""
+        ...
+
+    async def main(self) -> None:
+        """The whole run."""
+        ...
+
+    def logged(self, who: str, level: str, text: str) -> None:
+        """A log line of a node."""
+        ...
+
+    def failed(self, error: SimulationFailed) -> None:
+        """The loop has given the run up."""
+        ...
+
+
+Run = TypeVar("Run", bound=Runnable)
+
+
+def run_to_end(
+    make: Callable[[SimLoop], Run],
+    seed: int,
+    bug: Sequence[Substitution] = (),
+    options: LoopOptions | None = None,
+) -> Run:
+    """Returns the run, from which the caller reads its findings."""
+    gc.collect()  # The previous world has reference cycles: hundreds would pile up.
+    runs: list[Run] = []
+    logs = NodeLogs()
+
+    async def main(loop: SimLoop) -> None:
+        runs.append(run := make(loop))
+        logs.listener = run.logged
+        try:
+            with substituted(run.substitutions()):
+                await run.main()
+        finally:
+            logs.listener = None
+
+    with logs.captured(), substituted(bug):
+        try:
+            simulate(seed, main, options)
+        except SimulationFailed as error:
+            runs[0].failed(error)
+    return runs[0]

@@ -1,0 +1,147 @@
+"""The four simulators, in the one form in which `python -m restate_node.sim` runs them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Final
+
+from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.sim.diagnosis.trial import run_trial
+from restate_node.sim.history.timeline import Sink
+from restate_node.sim.hosts import run as hosts
+from restate_node.sim.mutant import Mutant
+from restate_node.sim.restoring import run as restoring
+from restate_node.sim.run import Report, RunOptions, run_seed
+
+RIGHT_SHARE_MIN: Final = 0.9
+"""Of the seeds, so many must have the right cause first in the diagnosis."""
+
+
+@dataclass(frozen=True, slots=True)
+class SeedResult:
+    """One seed. Without findings, all invariants hold."""
+
+    seed: int
+    summary: str
+    findings: tuple[str, ...]
+    story: str = ""
+    """What is printed in place of the findings, if the simulator has more to say."""
+    marks: tuple[str, ...] = ()
+    """For `Simulator.conclude`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Simulator:
+    """One kind of run."""
+
+    run: Callable[[RunOptions, Sink | None], SeedResult]
+    mutants_module: str | None = None
+    conclude: Callable[[Sequence[SeedResult]], bool] = lambda _: True
+    """Prints what only all seeds together show, and returns whether that is good."""
+
+    def mutants(self) -> Mapping[str, Mutant]:
+        """By name. The source tree has them, and an installed package has none."""
+        if self.mutants_module is None or find_spec("restate_node.sim.mutants") is None:
+            return {}
+        return import_module(f"restate_node.sim.mutants.{self.mutants_module}").MUTANTS
+
+
+def _bug(simulator: str, options: RunOptions) -> Sequence[Substitution]:
+    if options.mutant is None:
+        return ()
+    return SIMULATORS[simulator].mutants()[options.mutant].substitutions
+
+
+def _cluster(options: RunOptions, sink: Sink | None) -> SeedResult:
+    report = run_seed(options, sink)
+    summary = (
+        f"{len(report.faults)} faults, {report.acknowledged} records, {report.patched} commands, "
+        f"{report.swapped} swaps, {report.answered} calls, "
+        f"{report.seconds:.1f}s in {report.steps} steps, trace {report.trace_hash[:12]}"
+    )
+    return SeedResult(report.seed, summary, report.findings, failure_text(report, options.mutant))
+
+
+def failure_text(report: Report, mutant: str | None = None) -> str:
+    """The violations, the last events and faults, and the command that repeats the run."""
+    planted = "" if mutant is None else f" --mutant {mutant}"
+    lines = [
+        "",
+        f"seed {report.seed} failed",
+        *(f"  {finding}" for finding in report.findings),
+        "",
+        f"the last {len(report.story)} events:",
+        *report.story,
+        "",
+        "faults, by seconds since the trouble began:",
+        *(f"  {fault.at:7.3f}  {fault}" for fault in report.faults),
+        "",
+        f"replay: python -m restate_node.sim --seed {report.seed}{planted} --verbose",
+        "",
+    ]
+    return "\n".join(lines)
+
+
+def _restoring(options: RunOptions, sink: Sink | None) -> SeedResult:
+    """Lose a cluster and restore it. Then let another one prove its backup."""
+    seed, bug = options.seed, _bug("restoring", options)
+    outcome = restoring.run_seed(seed, bug, sink)
+    restored = "not restored"
+    if (found := outcome.summary) is not None:
+        restored = (
+            f"{found.former_partitions} to {found.partitions} partitions, {found.records} records "
+            f"replayed, {found.outlook.messages} messages on their way"
+        )
+    summary = f"{outcome.transfers} transfers, {restored}, trace {outcome.trace_hash[:12]}"
+    restores, findings = restoring.prove_seed(seed, bug, sink)
+    return SeedResult(seed, f"{summary}; {restores} trial restores", outcome.findings + findings)
+
+
+def _hosts(options: RunOptions, sink: Sink | None) -> SeedResult:
+    outcome = hosts.run_seed(options.seed, _bug("hosts", options), sink)
+    summary = f"{outcome.members} members, {outcome.transfers} transfers"
+    return SeedResult(options.seed, summary, outcome.findings)
+
+
+def _diagnosis(options: RunOptions, sink: Sink | None) -> SeedResult:
+    """A wrong cause is no finding, since a few of them are allowed."""
+    outcome = run_trial(options.seed, sink)
+    seen = {
+        "wrong cause": outcome.wrong_cause,
+        "red": outcome.red_looks,
+        "falsely healthy": outcome.falsely_healthy,
+        "false alarm": outcome.false_alarms,
+    }
+    findings = [f"falsely healthy: {line}" for line in outcome.falsely_healthy[:1]]
+    findings += [f"false alarm: {line}" for line in outcome.false_alarms[:1]]
+    summary = outcome.cause
+    if outcome.wrong_cause:
+        summary += f": wrong cause: {outcome.wrong_cause[0]}"
+    marks = tuple(mark for mark, found in seen.items() if found)
+    return SeedResult(options.seed, summary, tuple(findings), marks=marks)
+
+
+def _conclude_diagnosis(results: Sequence[SeedResult]) -> bool:
+    seeds, count = len(results), Counter(mark for result in results for mark in result.marks)
+    right, healthy = seeds - count["wrong cause"], count["falsely healthy"]
+    print(f"right cause first: {right} of {seeds} seeds ({right / seeds:.1%})")
+    print(f"healthy while a checker is red: {healthy} of {count['red']} seeds with a red checker")
+    print(f"warnings about a quiet cluster: {count['false alarm']} of {seeds} seeds")
+    return right >= RIGHT_SHARE_MIN * seeds
+
+
+SIMULATORS: Final[Mapping[str, Simulator]] = {
+    "cluster": Simulator(_cluster, "catalog"),
+    "restoring": Simulator(_restoring, "backups"),
+    "hosts": Simulator(_hosts, "hosts"),
+    "diagnosis": Simulator(_diagnosis, conclude=_conclude_diagnosis),
+}
+
+
+def run_silently(simulator: str, options: RunOptions) -> SeedResult:
+    """One seed, by arguments that can travel to another process."""
+    return SIMULATORS[simulator].run(options, None)
