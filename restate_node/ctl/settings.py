@@ -8,14 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
+from pathlib import Path
 from typing import Annotated
+from urllib.parse import quote
 
 import typer
 
 from restate_node.ctl.client.address import DEFAULT_ADDRESS, Address, parse_address, parse_addresses
-from restate_node.ctl.errors import UsageError, parsing
+from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.output.times import TimeFormat
 from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.embedding import FABRIC_SOCKET
 
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"
 TLS_CA_VARIABLE = "RESTATECTL_TLS_CA"
@@ -83,6 +86,14 @@ class GivenOptions:
         bool,
         typer.Option("--insecure-skip-tls-verify", help="Dangerous: accept any certificate."),
     ] = False
+    data_dir: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DIR",
+            help="Reach the node that runs in this directory, such as an embedded one, through "
+            "its socket.",
+        ),
+    ] = None
 
     def then(self, inner: GivenOptions) -> GivenOptions:
         """These options, overridden by those of an inner level."""
@@ -124,6 +135,8 @@ class Settings:
         """Apply defaults and variables. Raises UsageError, which names the wrong option."""
         if given.address is not None and given.single_address is not None:
             raise UsageError("--address and --single-address exclude each other: give one of them")
+        if given.data_dir is not None and (given.address or given.single_address):
+            raise UsageError("--data-dir and an address exclude each other: give one of them")
         if (given.tls_cert is None) != (given.tls_key is None):
             raise UsageError("--tls-cert and --tls-key belong together: give both")
         return Settings(
@@ -148,9 +161,22 @@ class Settings:
 
 
 def _addresses(given: GivenOptions, environment: Mapping[str, str]) -> tuple[Address, ...]:
+    if given.data_dir is not None:
+        return _sockets_in(Path(given.data_dir))
     if given.single_address is not None:
         with parsing("--single-address"):
             return (parse_address(given.single_address),)
     with parsing("--address" if given.address else ADDRESS_VARIABLE):
         default = environment.get(ADDRESS_VARIABLE) or DEFAULT_ADDRESS
         return parse_addresses(given.address or [default])
+
+
+def _sockets_in(directory: Path) -> tuple[Address, ...]:
+    """Those of the nodes with this base directory. Raises CtlError if there is none."""
+    paths = sorted(path.resolve() for path in directory.glob(f"*/{FABRIC_SOCKET}"))
+    if not paths:
+        raise CtlError(
+            f"no node of this user runs in {directory}: start the application, or correct "
+            "--data-dir"
+        )
+    return tuple(Address(f"unix:{path}", f"unix:{quote(str(path))}") for path in paths)

@@ -46,12 +46,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if loaded.output is not None:
         save_documents_as_utf8()
         return _print(loaded.output, loaded.warnings)
+    if "node-name" not in loaded.given and (reason := _why_no_default_name(loaded)):
+        return _fail(reason)
     code = _run(loaded, argv, read_once(loaded.path) if loaded.path else "", ends_with_terminal)
     try:
         sys.stdout.flush()
     except OSError:  # The terminal has closed.
         _discard_output()
     return code
+
+
+def _why_no_default_name(loaded: LoadedConfig) -> str | None:
+    """Beside an embedded node, the name of the host would begin a second, empty cluster."""
+    from restate_node.types.embedding import NODE_NAME, START_LOCK
+
+    base, name = loaded.options.base_dir, str(loaded.options.node_name)
+    if os.path.exists(os.path.join(base, name)):
+        return None
+    if not os.path.exists(os.path.join(base, NODE_NAME, START_LOCK)):
+        return None
+    return (
+        f"{base} has the data of an embedded node: open it with --node-name {NODE_NAME}, "
+        "or use another base-dir"
+    )
 
 
 def _print(output: str, warnings: Sequence[str]) -> int:

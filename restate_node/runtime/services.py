@@ -124,6 +124,8 @@ class FailureCause(Enum):
     """A retry may succeed."""
     FAILED = "the function failed"
     ABORTED = "aborted"
+    NOT_EMBEDDED = "not embedded"
+    """The deployment is that of an embedded application, and this node is an ordinary one."""
 
 
 class ServiceError(Exception):

@@ -1,16 +1,23 @@
-"""Watches and ends the embedded nodes of tests, which are no children of the test's process."""
+"""Runs applications and commands, and ends their embedded nodes, which no test can wait for."""
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
-from contextlib import suppress
+import os
+import signal
+import sys
+from asyncio.subprocess import PIPE, STDOUT, Process
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 from restate_node.types.embedding import NODE_NAME, START_LOCK
 from tests.waiting import until
 
 END_S_MAX = 90.0
+ROOT = Path(__file__).parents[2]
 
 
 async def node_has_ended(directory: Path) -> None:
@@ -33,3 +40,32 @@ def _is_free(lock: IO[bytes]) -> bool:
     except BlockingIOError:
         return False
     return True
+
+
+async def output_of(*command: str | Path, **options: Any) -> tuple[int, str]:
+    """Run Python with these arguments. Returns its exit code, and all that it has printed."""
+    async with running(*command, **options) as process, asyncio.timeout(END_S_MAX):
+        printed, _ = await process.communicate()
+        return await process.wait(), printed.decode()
+
+
+@asynccontextmanager
+async def running(*command: str | Path, **options: Any) -> AsyncIterator[Process]:
+    """Python in a process group of its own, which is killed after the block."""
+    options = {"stdout": PIPE, "stderr": STDOUT, "cwd": ROOT, **options}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, *command, start_new_session=True, **options
+    )
+    try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        await process.communicate()
+
+
+async def restatectl(*arguments: str | Path) -> str:
+    """The output of a command that succeeds."""
+    code, printed = await output_of("-m", "restate_node.ctl", *arguments)
+    assert code == 0, printed
+    return printed

@@ -8,8 +8,6 @@ cluster has further nodes.
 
 from __future__ import annotations
 
-import asyncio
-import os
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -20,10 +18,15 @@ import structlog
 from restate_node.access.gate import Gate
 from restate_node.node.boot import BootError
 from restate_node.node.embedded.code import RunningCode, WithApplication
+from restate_node.node.embedded.directory import (
+    end_when_removed,
+    make_durable,
+    publish_sockets,
+    why_not_embedded,
+)
 from restate_node.node.embedded.links import Links, Serving
 from restate_node.node.embedded.log_relay import LogRelay
 from restate_node.node.embedded.options import EmbeddedConfig, config_text, load_embedded
-from restate_node.node.marker import MARKER_FILE
 from restate_node.node.node import Node
 from restate_node.node.process import (
     CANNOT_BUILD,
@@ -40,26 +43,22 @@ from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.clock import RealClock
-from restate_node.runtime.real.file_pieces import sync_directory
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.link.listening import accept_links, accept_starter
 from restate_node.runtime.real.link.transport import LinkTransport
 from restate_node.runtime.real.services.transport import request_signer
 from restate_node.runtime.real.sockets.data_plane import LonePlane
 from restate_node.runtime.real.sockets.front_address import AddressUnusable
-from restate_node.runtime.real.sockets.unix_socket import remove_socket
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
-from restate_node.types.embedding import FABRIC_SOCKET, LINK_SOCKET, START_LOCK, NodeWishes
+from restate_node.types.embedding import FABRIC_SOCKET, LINK_SOCKET, NodeWishes
 
 logger = structlog.get_logger(__name__)
 
 LINGER_S: Final = 5.0
 """A reloader has started the next process by then."""
-LOOK_S: Final = 0.1
-"""Much less than the next node needs to open its stores."""
 PORT_ARGUMENTS: Final = {"admin": "page", "ingress": "ingress"}
 
 
@@ -104,7 +103,9 @@ class _Embedded:
 
     async def run(self, resources: ExitStack) -> None:
         """Raises the reason if the node cannot start, or fails."""
-        _check_directory(self._home)
+        if reason := why_not_embedded(self._home):
+            raise StartError(reason)
+        make_durable(self._home)
         sockets = socket_directory(self._home, resources)
         config = load_embedded(self._home, sockets, self._wishes)
         options, memory_bytes = config.loaded.options, free_memory_bytes()
@@ -117,7 +118,7 @@ class _Embedded:
         node = build_node(options, plane, memory_bytes, partial(WithApplication, attempts))
         if options.checks_tokens:
             node.live.apply(settings)
-        _publish(self._home, sockets, resources)
+        publish_sockets(self._home, sockets, resources)
         resources.callback((await accept_links(sockets / LINK_SOCKET, self._links.accept)).close)
         paths = {"fabric": sockets / FABRIC_SOCKET}
         hosting = Hosting(plane, security, config.addresses, paths, config.file)
@@ -125,7 +126,7 @@ class _Embedded:
         node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, hosting, code))
         node.tasks.spawn(TaskKind.BOOT, "other nodes", _refuse_cluster(node))
         node.tasks.spawn(TaskKind.BOOT, "last link", self._stop_when_unused(node))
-        node.tasks.spawn(TaskKind.BACKGROUND, "directory", self._end_when_removed())
+        node.tasks.spawn(TaskKind.BACKGROUND, "directory", end_when_removed(self._home, self._lock))
         cause = await host_node(node, hosting)
         if cause.error is not None:
             trace = None if isinstance(cause.error, EXPECTED) else cause.error
@@ -163,30 +164,6 @@ class _Embedded:
         self._links.refuse(None)
         node.tasks.request_shutdown(stop.value)
 
-    async def _end_when_removed(self) -> None:
-        """People remove the directory to start afresh, maybe while this node lingers. An orderly
-        stop would then write into the directory of the next node.
-        """
-        held = os.fstat(self._lock)
-        with suppress(FileNotFoundError):
-            while os.path.samestat(held, os.stat(self._home / START_LOCK)):  # noqa: ASYNC110
-                await asyncio.sleep(LOOK_S)
-        os._exit(1)
-
-
-def _check_directory(home: Path) -> None:
-    """Refuse to begin a second cluster beside an ordinary node. Make a new directory durable."""
-    if (home / MARKER_FILE).exists():
-        return
-    for marker in home.parent.glob(f"*/{MARKER_FILE}"):
-        raise StartError(
-            f"{home.parent} has the data of the ordinary node '{marker.parent.name}': "
-            "give the application a directory of its own"
-        )
-    for parent in home.parents:
-        with suppress(OSError):  # This user cannot read it, so it is not new.
-            sync_directory(parent)
-
 
 def _check_ports(config: EmbeddedConfig) -> None:
     for name, address in config.addresses.items():
@@ -196,19 +173,6 @@ def _check_ports(config: EmbeddedConfig) -> None:
             raise StartError(
                 f"{error}; stop what uses it, or change {PORT_ARGUMENTS[name]}="
             ) from None
-
-
-def _publish(home: Path, sockets: Path, resources: ExitStack) -> None:
-    """Let the data directory lead to the sockets, if they are elsewhere."""
-    for name in (LINK_SOCKET, FABRIC_SOCKET):
-        if (home / name).is_symlink():  # The former node was killed.
-            with suppress(OSError):
-                remove_socket(former := (home / name).readlink())
-                former.parent.rmdir()
-        (home / name).unlink(missing_ok=True)
-        if sockets != home:
-            (home / name).symlink_to(sockets / name)
-        resources.callback((home / name).unlink, missing_ok=True)
 
 
 async def _refuse_cluster(node: Node) -> None:

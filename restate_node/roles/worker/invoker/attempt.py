@@ -39,6 +39,7 @@ from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
     Exchange,
+    FailureCause,
     RequestHead,
     ResponseHead,
     ServiceError,
@@ -74,6 +75,8 @@ HELD_S: Final = 1.01
 """No SDK waits until the beginning of a step is stored. So it waits so long for the step's result,
 and they share a record. Timeouts above a second are cheap.
 """
+UNSERVED_PAUSE_MS: Final = 10_000
+"""Between attempts while a deployment that was embedded has no address yet."""
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
@@ -394,6 +397,10 @@ class Attempt:
         self._context.timeouts.set(max(left_s, 0.001), self._look)
 
     def _why(self, error: ServiceError) -> AttemptFailure:
+        if error.cause is FailureCause.NOT_EMBEDDED:  # Like a busy service, it uses up no retries.
+            return AttemptFailure(
+                500, str(error), next_retry_delay_ms=UNSERVED_PAUSE_MS, error_code=ErrorCode.BUSY
+            )
         if not self._is_aborted:
             return AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE)
         waited_ms = self._destination.handler.abort_timeout_ms

@@ -53,6 +53,7 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.summary import Summary
 from restate_node.types import metrics
+from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.options.node import NodeOptions
 
@@ -73,6 +74,10 @@ WINDOW_BYTES_MIN: Final = 2**16 - 1
 OTHER_EXCHANGES_MAX: Final = 8000
 """Every running handler may wait for a connection, and so may this many discoveries."""
 NEVER_MS: Final = 365 * 24 * 60 * 60 * 1000
+HOW_TO_POINT: Final = (
+    "this node does not run inside that application: serve its handlers over HTTP, and run "
+    "`restatectl deployments point`"
+)
 REPEATABLE: Final = frozenset({FailureCause.GOAWAY, FailureCause.RESET, FailureCause.CLOSED})
 
 
@@ -148,6 +153,8 @@ class ServicesAndFunctions:
 
     async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
         """See the port."""
+        if address.uri == APPLICATION_URI:
+            raise ServiceUnreachable(address, FailureCause.NOT_EMBEDDED, HOW_TO_POINT)
         chosen = self._functions if is_arn(address.uri) else self._services
         return await chosen.open(address, head)
 

@@ -1,0 +1,68 @@
+"""Programs that embed a node: `python -m tests.embedding.tally_script NAME DIRECTORY`."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import os
+import signal
+import sys
+import threading
+
+import restate_node
+from tests.embedding import tally_app as handlers
+from tests.embedding.tally_app import gates, new_app
+from tests.waiting import until
+
+
+async def stepping(directory: str) -> None:
+    """Has no handler for SIGTERM. Its step ends when it reads a line."""
+    async with restate_node.embedded(new_app(), directory) as node:
+        await node.client.service_send(handlers.once, "signalled")
+        await until(lambda: "signalled" in gates)
+        asyncio.get_running_loop().add_reader(0, gates["signalled"].set)
+        print("in a step", flush=True)
+        await asyncio.Event().wait()
+
+
+async def blocked(directory: str) -> None:
+    """Blocks its loop."""
+    async with restate_node.embedded(new_app(), directory):
+        print("joined", flush=True)
+        threading.Event().wait()
+
+
+def plain(directory: str) -> None:
+    """Has no loop. Prints what embedding has loaded, and whether it has changed the process."""
+
+    def settings() -> object:
+        handled = [signal.getsignal(number) for number in signal.valid_signals()]
+        return handled, gc.get_threshold(), gc.isenabled(), logging.root.handlers[:]
+
+    app, before, modules = new_app(), settings(), set(sys.modules)
+    with restate_node.embedded(app, directory) as node:
+        node.client.service_send(handlers.relay, "plain")
+        node.idle()
+        print(node.client.object_call(handlers.items, "plain", None))
+    loaded = {name.partition(".")[0] for name in sys.modules.keys() - modules}
+    ours = {name.split(".")[1] for name in sys.modules if name.startswith("restate_node.")}
+    print(sorted(loaded - sys.stdlib_module_names), sorted(ours), settings() == before, sep="\n")
+
+
+def forking(directory: str) -> None:
+    """Forks a child that calls, and one that only stays."""
+    node = restate_node.embedded(new_app(), directory).start()
+    if (child := os.fork()) == 0:
+        print("child", node.client.object_call(handlers.add, "forked", "child"), flush=True)
+        node.close()
+        os._exit(0)
+    os.waitpid(child, 0)
+    if os.fork() != 0:
+        print("parent", node.client.object_call(handlers.add, "forked", "parent"), flush=True)
+    threading.Event().wait()
+
+
+if __name__ == "__main__":
+    if coroutine := globals()[sys.argv[1]](sys.argv[2]):
+        asyncio.run(coroutine)
