@@ -26,6 +26,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """The console script; returns the exit code."""
     if sys.platform == "win32":
         return _fail("a node does not run on Windows: use WSL or the container image")
+    argv = list(sys.argv[1:] if arguments is None else arguments)
+    if argv[:1] == ["dev"]:
+        from restate_node.dev import command
+
+        return command.main(argv[1:])
     ends_with_terminal = hold_hangups()
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
@@ -34,7 +39,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     from restate_node.runtime.terminal import print_any_text, save_documents_as_utf8
 
     print_any_text()
-    argv = list(sys.argv[1:] if arguments is None else arguments)
     read_once = cache(read_text)
     try:
         loaded = load_config(

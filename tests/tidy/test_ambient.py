@@ -12,6 +12,7 @@ from tests.tidy.sources import dotted, imported, of_package
 
 TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to_thread)$")
 TASK_EXCEPTIONS = {
+    "restate_node/dev/process_group.py": "a thread waits for a process, which the block ends",
     "restate_node/runtime/tasks.py": "the task center itself",
     "restate_node/runtime/real/sockets/listener.py": "the opening of a connection, owned by it",
     "restate_node/runtime/real/http/clients.py": "a task per request, owned by the server",
@@ -34,6 +35,9 @@ AMBIENT = re.compile(
     r"|(datetime\.)?datetime\.(now|utcnow|today))$"
 )
 AMBIENT_EXCEPTIONS = {
+    "restate_node/dev/directory.py": "a program for people: it draws the name of a cluster",
+    "restate_node/dev/keeper.py": "a program of its own, which has no loop",
+    "restate_node/dev/session.py": "a program for people: it prints the calls from now on",
     "restate_node/ctl/command.py": "a program for people: its now is the machine's",
     "restate_node/ctl/client/connection.py": "a program for people: it shuffles addresses",
     "restate_node/ctl/commands/schedules.py": "a program for people: it draws a ticket",
@@ -48,6 +52,8 @@ AMBIENT_EXCEPTIONS = {
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
+    "restate_node/dev/keeper.py": "a program of its own, which must notice its parent's end",
+    "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",
     "restate_node/node/job_child.py": "a program of its own, which must notice its parent's end",
     "restate_node/node/local_cluster.py": "a program for people: it starts nodes, and is none",
     "restate_node/roles/admin/sql/query_child.py": "a program of its own, which has no loop",
@@ -59,7 +65,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
 
 OWNERS = {
     "aiobotocore": ("runtime/real",),
-    "aiohttp": ("runtime/real",),
+    "aiohttp": ("runtime/real", "dev"),
     "confluent_kafka": ("ingest",),
     "connectrpc": ("runtime/real",),
     "cryptography": ("runtime/real", "ctl"),
@@ -77,11 +83,15 @@ OWNERS = {
     "pyarrow": ("roles/admin/sql", "ctl"),
     "rich": ("ctl",),
     "rocksdict": ("runtime/real",),
-    "socket": ("runtime/real",),
+    "socket": (
+        "dev",
+        "runtime/real",
+    ),
     "ssl": ("runtime/real", "ctl"),
     "starlette": ("runtime/real", "roles/admin"),
     "typer": ("ctl",),
     "uvloop": ("runtime/real",),
+    "watchfiles": ("dev",),
     "zstandard": ("runtime/real", "wire"),
 }
 """Which directories may import what reaches out of the process or belongs to one program."""

@@ -1,0 +1,11 @@
+"""`restate-node dev`: a node, the user's service and its calls, in one terminal.
+
+    command ─▶ session ─┬─ process_group ─▶ keeper ─▶ restate-node     directory, node_setup
+                        ├─ process_group ─▶ keeper ─▶ the service      services, serving
+                        ├─ saves: each one restarts the service
+                        └─ admin_client: registers, retries            call_feed, curl_lines
+
+The node is an ordinary one, and this package uses only its admin API.
+
+Invariant: neither the node nor the service outlives this command, however it ends.
+"""

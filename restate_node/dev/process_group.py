@@ -1,0 +1,67 @@
+"""Runs a command, with all processes that it starts, for the length of a block.
+
+The command gets a session of its own. So Ctrl-C reaches only `restate-node dev`, which ends the
+service before the node. A debugger in the service can still read from the terminal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import BinaryIO
+
+from restate_node.dev import keeper
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """What to run."""
+
+    command: Sequence[str]
+    variables: Mapping[str, str]
+    """They are added to those of this process."""
+    grace_s: float
+    """The time between SIGTERM and SIGKILL."""
+    files: Sequence[int] = ()
+    """Descriptors that it inherits."""
+    log: BinaryIO | None = None
+    """Gets its output. Without a log, it shares the terminal."""
+
+
+@asynccontextmanager
+async def process_group(program: Program) -> AsyncGenerator[Callable[[], Awaitable[int]]]:
+    """Yields a function that waits for the exit code of the command."""
+    process, lifeline = _start(program)
+
+    async def exit_code() -> int:
+        return await asyncio.to_thread(process.wait)
+
+    try:
+        yield exit_code
+    finally:
+        os.close(lifeline)
+        await exit_code()
+
+
+def _start(program: Program) -> tuple[subprocess.Popen[bytes], int]:
+    """Returns the keeper, and our end of its pipe. A subprocess of asyncio would not do: after a
+    cancellation, asyncio kills it, and the command would have no keeper.
+    """
+    far, near = os.pipe()
+    keeping = (sys.executable, "-I", "-S", keeper.__file__, str(far), str(program.grace_s))
+    process = subprocess.Popen(
+        (*keeping, *program.command),
+        env={**os.environ, **program.variables},
+        stdin=program.log and subprocess.DEVNULL,
+        stdout=program.log,
+        stderr=program.log,
+        pass_fds=(far, *program.files),
+        start_new_session=True,
+    )
+    os.close(far)
+    return process, near

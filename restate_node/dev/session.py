@@ -1,0 +1,125 @@
+"""One run of `restate-node dev`.
+
+    start the node ─▶ start the service ─▶ register it ─▶ retry what was failing
+                              ▲                                       │
+                              └──────── stop it ◀──── a save ◀────────┘
+
+A save interrupts any of these steps. A service that ends stays down until the next save.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Final
+
+from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
+from restate_node.dev.call_feed import CallFeed
+from restate_node.dev.console import DevError, counted, say, terminal_restored
+from restate_node.dev.curl_lines import curl_lines
+from restate_node.dev.directory import LOG, Directory
+from restate_node.dev.node_setup import NodeSetup
+from restate_node.dev.process_group import process_group
+from restate_node.dev.saves import Saves, forget_compiled
+from restate_node.dev.services import Service
+from restate_node.runtime.tasks import task_group
+
+LOOK_S: Final = 0.05
+SILENT_S_MAX: Final = 10.0
+"""After this time, the user learns what the session waits for."""
+_FAILING: Final = """
+    select id from sys_invocation where status in ('backing-off', 'paused')
+        and last_failure is not null and coalesce(last_attempt_deployment_id,
+        pinned_deployment_id, '{deployment}') = '{deployment}'"""
+
+
+@dataclass(slots=True)
+class Session:
+    """The parts of one run."""
+
+    directory: Directory
+    node: NodeSetup
+    admin: AdminClient
+    service: Service
+    saves: Saves
+    _curl_lines: list[str] = field(default_factory=list[str], init=False)
+
+    async def run(self) -> None:
+        """Run until cancelled. Raises a group with a DevError."""
+        feed = CallFeed(self.admin, time.time_ns() // 1_000_000)
+        async with process_group(self.node.program) as exit_code, task_group() as tasks:
+            tasks.create_task(self.saves.watch())
+            tasks.create_task(self._restart_at_each_save())
+            tasks.create_task(self._follow(feed))
+            code = await exit_code()
+            raise DevError(
+                f"the node has ended with code {code}; "
+                f"{self.directory.path / LOG} ends with: {self.directory.last_log_line()}"
+            )
+
+    async def _follow(self, feed: CallFeed) -> None:
+        await self._wait_for_node()
+        await feed.follow()
+
+    async def _wait_for_node(self) -> None:
+        while True:
+            try:
+                if await self.admin.cluster_name() == self.directory.cluster_name:
+                    return
+            except AdminFailed as failed:
+                if failed.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+                    raise DevError(
+                        "the admin API asks for a token: remove [auth] from the options"
+                    ) from None
+            await asyncio.sleep(LOOK_S)
+
+    async def _restart_at_each_save(self) -> None:
+        while True:
+            async with task_group() as tasks:
+                serving = tasks.create_task(self._serve())
+                paths = await self.saves.next()
+                more = f" and {counted(len(paths) - 1, 'other file')}" if paths[1:] else ""
+                say(f"saved {paths[0]}{more}: restarting the service")
+                serving.cancel()
+            forget_compiled(paths)
+
+    async def _serve(self) -> None:
+        with terminal_restored():
+            async with process_group(self.service.program) as exit_code, task_group() as tasks:
+                introducing = tasks.create_task(self._introduce())
+                code = await exit_code()
+                introducing.cancel()
+        say(f"the service has ended with code {code}: save a file to start it again")
+
+    async def _introduce(self) -> None:
+        """Make the new code known to the node."""
+        hint = f"waiting for the service to answer at {self.service.uri}"
+        hinting = asyncio.get_running_loop().call_later(SILENT_S_MAX, say, hint)
+        try:
+            await self.service.wait_until_it_answers()
+        finally:
+            hinting.cancel()
+        await self._wait_for_node()
+        try:
+            deployment = await self.admin.register(self.service.uri)
+            retried = await self._retry(deployment["id"])
+        except AdminFailed as failed:
+            say(f"cannot register the service: {failed}; save a file to try again")
+        else:
+            self._announce(deployment["services"], retried)
+
+    async def _retry(self, deployment: str) -> int:
+        """Start the next attempt of each failing invocation now. Returns their number."""
+        rows = await self.admin.rows(_FAILING.format(deployment=deployment))
+        await self.admin.act("resume", [row["id"] for row in rows])
+        return len(rows)
+
+    def _announce(self, services: list[Json], retried: int) -> None:
+        """Print how to call the handlers that are new, or take another input."""
+        before, self._curl_lines = self._curl_lines, [*curl_lines(self.node.ingress_url, services)]
+        handlers = counted(sum(len(service["handlers"]) for service in services), "handler")
+        retrying = f", retrying {counted(retried, 'call')}" if retried else ""
+        new = [f"  {line}" for line in self._curl_lines if line not in before]
+        say(f"ready: {handlers}{retrying}", *new)
