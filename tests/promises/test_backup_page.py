@@ -15,7 +15,7 @@ from tests.tidy.sources import ROOT
 @pytest.mark.process
 @pytest.mark.slow
 def test_a_first_restore(tmp_path: Path) -> None:
-    """Goal: what readers paste works. How: paste it after the start of the README."""
+    """Goal: what readers paste works. How: paste it after the start of the first service."""
     walk = section((ROOT / "docs" / "backup.md").read_text("utf-8"), "A first restore")
     ports = {shown: free_ports(1)[0] for shown in OWN}
     with clone(tmp_path, FEW_PARTITIONS) as shell:

@@ -1,4 +1,4 @@
-"""The installation page: each way to install ends with a node that runs the README's service."""
+"""The installation page: each way to install ends with a node that runs the first service."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_an_installation_runs_the_first_service(
     tmp_path: Path, source: Path, commands: str
 ) -> None:
     """Goal: users start from what they have. How: install into a new environment with this Python,
-    and paste the README's first service there; pip downloads the dependencies.
+    and paste the first service there; pip downloads the dependencies.
     """
     variables = {"SOURCE": str(source), "REPOSITORY": f"file://{source}", **FEW_PARTITIONS}
     with terminal(tmp_path, variables) as shell:

@@ -22,7 +22,7 @@ Started = tuple[Shell, dict[str, int]]
 
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
-    """The node and the service of the README, and their ports."""
+    """The first service and its node, and their ports."""
     ports = {shown: free_ports(1)[0] for shown in OWN}
     with clone(tmp_path_factory.mktemp("schedules"), FEW_PARTITIONS) as shell:
         for paste in pastes(with_ports(first_service(), ports))[:2]:

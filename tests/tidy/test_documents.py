@@ -17,7 +17,7 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk
 from tests.tidy.sources import ROOT
 
-FOLDERS = ("", "docs/", "docker/")
+FOLDERS = ("", "docs/", "docker/", "examples/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
 ]

@@ -1,0 +1,91 @@
+"""The recipes of the manual do what their texts say. The code is that of the page."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.promises.test_typescript_page import node_js
+from tests.testing.test_testing_page import FILE
+from tests.tidy.sources import ROOT
+
+PAGE = (ROOT / "docs" / "recipes.md").read_text("utf-8")
+
+
+def recipe(name: str, **replaced: object) -> Any:
+    """The application of a file of the page, with other functions for its steps."""
+    names: dict[str, Any] = {}
+    exec(compile(dict(FILE.findall(PAGE))[name], name, "exec", dont_inherit=True), names)
+    assert replaced.keys() <= names.keys()
+    names.update(replaced)
+    return names["app"]
+
+
+async def test_progress_shows_while_the_workflow_runs(restate) -> None:
+    """Goal: a page sees the middle and each kind of end. How: ask in virtual time."""
+    await restate.register(recipe("progress.py"))
+    whole, cancelled = [await restate.send(f"Export/{key}/run", 100) for key in "ab"]
+    await asyncio.sleep(25)
+    assert 30 < (await restate.call("Export/a/progress"))["percent"] <= 51
+    await cancelled.cancel()
+    await whole.attach()
+    assert await restate.call("Export/a/progress") == {"ended": True, "percent": 100}
+    assert (await restate.call("Export/b/progress")).keys() == {"ended", "error"}
+
+
+@pytest.mark.slow
+@pytest.mark.restate(time="real")
+async def test_the_script_follows_to_the_end(restate, tmp_path: Path) -> None:
+    """Goal: the JavaScript works with the ingress. How: Node.js runs it."""
+    await restate.register(recipe("progress.py"))
+    (follow,) = re.findall(r"```js\n(.*?)```", PAGE, re.DOTALL)
+    url = f"{restate.ingress_url.rstrip('/')}/Export/a/progress"
+    script = f"{follow} follow('{url}', (progress) => console.log(JSON.stringify(progress)))"
+    node = await asyncio.create_subprocess_exec(
+        *("node", "-e", script), env={"PATH": node_js(tmp_path / "programs")}, stdout=-1
+    )
+    assert json.loads(await node.stdout.readline()) == {"percent": 0}
+    await restate.send("Export/a/run", 2)
+    printed, _ = await node.communicate()
+    assert json.loads(printed.splitlines()[-1]) == {"ended": True, "percent": 100}
+
+
+async def test_debouncing_acts_once_for_a_burst(restate) -> None:
+    """Goal: the last change of each burst counts, for each name. How: pauses of 3 and 8 seconds."""
+    indexed: list[str] = []
+
+    async def index(name: str, text: str) -> None:
+        indexed.append(f"{name}={text}")
+
+    await restate.register(recipe("debounce.py", index=index))
+    await restate.call("Document/b/changed", "only")
+    for text, pause_s in (("1", 3), ("2", 3), ("3", 8), ("4", 8)):
+        await restate.call("Document/a/changed", text)
+        await asyncio.sleep(pause_s)
+    assert indexed == ["b=only", "a=3", "a=4"]
+    assert await restate.state("Document", "a") == {}
+
+
+@pytest.mark.restate(nodes=3)
+async def test_batches_end_by_size_or_by_time(restate) -> None:
+    """Goal: each item is in one batch, and an old timer ends no new batch. How: a full batch, then
+    three items across its timer and a crash.
+    """
+    batches: list[list[int]] = []
+
+    async def insert(items: list[dict[str, int]]) -> None:
+        batches.append([item["n"] for item in items])
+
+    await restate.register(recipe("batch.py", insert=insert, ITEMS_MAX=4))
+    for number, pause_s in enumerate((0, 0, 0, 7, 5, 0, 0)):
+        await restate.call("Batcher/a/add", {"n": number})
+        await asyncio.sleep(pause_s)
+    assert batches == [[0, 1, 2, 3]]
+    restate.kill(restate.leader("a"))
+    await asyncio.sleep(60)
+    assert batches == [[0, 1, 2, 3], [4, 5, 6]]
