@@ -30,9 +30,12 @@ LOOK_S: Final = 0.05
 SILENT_S_MAX: Final = 10.0
 """After this time, the user learns what the session waits for."""
 _FAILING: Final = """
-    select id from sys_invocation where status in ('backing-off', 'paused')
-        and last_failure is not null and coalesce(last_attempt_deployment_id,
-        pinned_deployment_id, '{deployment}') = '{deployment}'"""
+    select id from sys_invocation
+    where status in ('backing-off', 'paused') and last_failure is not null
+        and coalesce(last_operation, '') <> 'pause'
+        and coalesce(last_attempt_deployment_id, pinned_deployment_id, '{deployment}')
+            = '{deployment}'"""
+"""Without those that were paused on purpose, and those of other deployments."""
 
 
 @dataclass(slots=True)

@@ -86,7 +86,7 @@ def ready(dev: RunningCommand) -> str:
 
 def test_an_hour_of_work(tmp_path: Path) -> None:
     """Goal: saving is the only command. How: add a handler with a bug, break the file, fix both.
-    The handler's own next attempt would come after an hour.
+    The handler's own next attempt would come after an hour. A call paused by hand stays so.
     """
     source = tmp_path / "shop.py"
     save(source, SHOP)
@@ -101,9 +101,11 @@ def test_an_hour_of_work(tmp_path: Path) -> None:
         save(source, SHOP + PAY)
         dev.expect("^ready: 2 handlers")
         dev.expect("curl .*/Cart/KEY/pay -X POST")
-        sent = [call(f"{ingress}/Cart/{key}/pay/send") for key in "ab"]
-        for _ in sent:
+        held, *sent = [call(f"{ingress}/Cart/{key}/pay/send") for key in "abc"]
+        for _ in range(3):
             dev.expect(r"retries +Cart/./pay .*ZeroDivisionError")
+        pause = f"{page.removesuffix('ui/')}invocations/{held['invocationId']}/pause"
+        httpx2.patch(pause, timeout=READY_WITHIN_S).raise_for_status()
 
         save(source, SHOP + PAY + "def broken(:\n")
         dev.expect("SyntaxError")

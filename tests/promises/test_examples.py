@@ -46,6 +46,7 @@ def run_the_first_example(shell: Shell) -> None:
     """Paste it, and compare the output. Each shell has its own words around `Killed`."""
     (paste,) = pastes(section((ROOT / "README.md").read_text("utf-8"), "A first example"))
     printed = re.sub(".*Killed.*", "Killed", shell.paste(paste.commands))
+    printed = printed[printed.find("charged") :]  # pip may warn about its own settings.
     assert re.sub("(?m)^attempt failed .*\n", "", printed) == paste.shown
 
 
