@@ -80,7 +80,7 @@ def call(url: str, body: object = None) -> Any:
 def ready(dev: RunningCommand) -> str:
     """Wait for the first registration, and return the address of the ingress."""
     ingress = dev.expect(r"^ingress +(\S+)")[1]
-    dev.expect("^ready")
+    dev.expect("ready: ")
     return ingress
 
 
