@@ -122,8 +122,8 @@ def _run(name: str, options: argparse.Namespace) -> bool:
     for result in coming:
         results.append(result)
         verdict = "FAILED" if result.findings else "ok    "
-        place = f"{len(results)}/{len(runs)}  seed {result.seed:<6}"
-        print(f"{place} {verdict}  {result.summary}", flush=True)
+        head = f"{len(results)}/{len(runs)}  seed {result.seed:<6}"
+        print(f"{head} {verdict}  {result.summary}", flush=True)
         if result.findings:
             print(result.story or "\n".join(f"  {line}" for line in result.findings), flush=True)
             if mutant is not None:

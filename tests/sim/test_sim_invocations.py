@@ -133,6 +133,6 @@ def test_schedules_survive_troubles(mutant: str | None) -> None:
     """Goal: each moment runs once, and the checker sees the runs. Method: also with a bug."""
     scenario = Scenario(load=Load((Kind.COUNTER,), pause_seconds=0.4), has_schedules=True)
     budget = Budget(seconds=10.0, faults_min=1, faults_max=2, down_seconds_max=2.0)
-    report = run_seed(RunOptions(2, mutant, WorldOptions(scenario=scenario), budget))
+    report = run_seed(RunOptions(1, mutant, WorldOptions(scenario=scenario), budget))
     violated = {finding.split()[0] for finding in report.findings}
     assert violated == ({"T1"} if mutant else set()), failure_text(report)

@@ -26,7 +26,7 @@ from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.site import NodeDied, NotReached, Site, SiteOptions, until
-from restate_node.sim.restoring.stage import Stage
+from restate_node.sim.restoring.stage import StagedRun
 from restate_node.sim.running import run_to_end
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.grpc_status import GrpcError
@@ -51,7 +51,7 @@ class Outcome:
     transfers: int
 
 
-class _Run(Stage):
+class _Run(StagedRun):
     """A machine of the world is a member here: `a`, `a2` and `a3` share the host `a`."""
 
     progress_code = "W3"

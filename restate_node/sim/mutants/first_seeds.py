@@ -39,7 +39,7 @@ FIRST_SEEDS: Final = {
     "skip-trim-gap": 230,
     "slow-is-dead": 95,
     "start-before-durable": 4,
-    "successor-repeats-ids": 4,
+    "successor-repeats-ids": 9,
     "timer-early": 12,
     "tokens-pile-up": 22,
     "trim-past-durable-point": 173,

@@ -31,7 +31,7 @@ from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.objects import ObjectHabits, SimBucket
 from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import BACKUP, URL, NodeDied, NotReached, SiteOptions, until
-from restate_node.sim.restoring.stage import Stage
+from restate_node.sim.restoring.stage import StagedRun
 from restate_node.types.diagnosis.findings import Severity
 from restate_node.types.messages.backups import RestoreOrder
 
@@ -68,7 +68,7 @@ class _Restored(NamedTuple):
     failure: str | None = None
 
 
-class ProvingRun(Stage):
+class ProvingRun(StagedRun):
     """All times of its checks are those of the world, whatever the cluster's clock shows."""
 
     restores = 0

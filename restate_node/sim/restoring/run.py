@@ -41,7 +41,7 @@ from restate_node.sim.restoring.site import (
     SiteOptions,
     until,
 )
-from restate_node.sim.restoring.stage import Stage
+from restate_node.sim.restoring.stage import StagedRun
 from restate_node.sim.running import run_to_end
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX
 from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
@@ -69,7 +69,7 @@ class Outcome:
     trace_hash: str
 
 
-class _Run(Stage):
+class _Run(StagedRun):
     summary: RestoreSummary | None = None
     transfers = 0
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final
 
@@ -31,10 +32,7 @@ FINDINGS_MAX: Final = 10
 
 
 class Stage:
-    """What the runs of the simulator and the tests of single cases share; see `Runnable`."""
-
-    progress_code = "B4"
-    """The invariant that is violated if the cluster does not reach a state in time."""
+    """What the runs of the simulator and the tests of single cases share."""
 
     def __init__(self, loop: SimLoop, sink: Sink | None = None) -> None:
         self.loop = loop
@@ -44,25 +42,6 @@ class Stage:
         self.clock = SimClock(loop)
         self._recorder = Recorder(loop, self.timeline)
         self.operator = loop.boot("operator")
-
-    async def play(self) -> None:
-        """The steps of a run. Raises NotReached."""
-        raise NotImplementedError
-
-    async def main(self) -> None:
-        try:
-            await self.play()
-        except NotReached as failure:
-            self.findings.append(f"{self.progress_code} violated: {failure}")
-
-    def substitutions(self) -> Sequence[Substitution]:
-        return PACE.substitutions()
-
-    def failed(self, error: SimulationFailed) -> None:
-        self.findings.append(f"{type(error).__name__}: {error}")
-
-    def first_findings(self) -> tuple[str, ...]:
-        return tuple(dict.fromkeys(self.findings))[:FINDINGS_MAX]
 
     def site(self, options: SiteOptions, beside: Site | None = None) -> Site:
         """Start the nodes of a cluster."""
@@ -89,3 +68,29 @@ class Stage:
         """An empty directory on the operator's machine."""
         disk = SimDisk(SimMedium("operator", self.rng), self.operator)
         return Workshop(disk, "replay", Progress(), StoreJobs(disk))
+
+
+class StagedRun(Stage, ABC):
+    """A whole run on a stage; see `Runnable`."""
+
+    progress_code = "B4"
+    """The invariant that is violated if the cluster does not reach a state in time."""
+
+    @abstractmethod
+    async def play(self) -> None:
+        """The steps of a run. Raises NotReached."""
+
+    async def main(self) -> None:
+        try:
+            await self.play()
+        except NotReached as failure:
+            self.findings.append(f"{self.progress_code} violated: {failure}")
+
+    def substitutions(self) -> Sequence[Substitution]:
+        return PACE.substitutions()
+
+    def failed(self, error: SimulationFailed) -> None:
+        self.findings.append(f"{type(error).__name__}: {error}")
+
+    def first_findings(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(self.findings))[:FINDINGS_MAX]
