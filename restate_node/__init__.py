@@ -40,4 +40,4 @@ def __getattr__(name: str) -> Any:
     return embedded
 
 
-sys.meta_path.append(FormerPaths())
+sys.meta_path.insert(0, FormerPaths())

@@ -1,14 +1,16 @@
-"""Modules that have moved since a release: programs that import them by their former paths work.
+"""Keeps the imports working that programs wrote for earlier releases.
 
-`restate_node/__init__.py` puts the finder behind Python's own, which look first.
+`MOVED` has the modules with a new path, and `SPLIT` those from which names have moved. One finder
+serves both, so no other module knows its past. `restate_node/__init__.py` installs it.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, Final, cast
 
@@ -259,6 +261,22 @@ MOVED: Final = {
     "types.trace_context": "types.execution.trace_context",
     "types.tracing_options": "types.options.tracing",
 }
+SPLIT: Final = {
+    "ctl.commands.logs": "ctl.commands.logs",
+    "ctl.commands.metadata_server": "ctl.commands.metadata_server",
+    "ctl.commands.nodes": "ctl.commands.nodes",
+    "ctl.commands.partitions": "ctl.commands.partitions",
+    "ctl.commands.replicated_loglet": "ctl.commands.replicated_loglet",
+    "node.serving.edges": "node.serving.admin_api",
+    "roles.admin.controller": "roles.admin.controller",
+    "roles.worker.leader": "roles.worker.leader",
+    "roles.worker.snapshots": "roles.worker.snapshots",
+    "runtime.real.rocksdb": "runtime.real.rocksdb",
+    "sim.history": "sim.history",
+    "sim.probes": "sim.probes",
+    "types.options": "types.options",
+}
+"""Where the names are now: in this module, or in the modules within this package."""
 
 
 def current_path(module: str) -> str:
@@ -268,45 +286,43 @@ def current_path(module: str) -> str:
 
 
 class FormerPaths:
-    """Gives the module at its new path for an import of the former one. A finder and a loader, but
-    without their base classes, which every start of a command would have to import.
+    """A finder and a loader, but without their base classes, which every start of a command would
+    have to import.
     """
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        return None if current_path(fullname) == fullname else ModuleSpec(fullname, cast(Any, self))
+        if current_path(fullname) != fullname:
+            return ModuleSpec(fullname, cast(Any, self))
+        if not fullname.startswith(PACKAGE) or fullname.removeprefix(PACKAGE) not in SPLIT:
+            return None
+        if (spec := PathFinder.find_spec(fullname, path)) is not None:
+            spec.loader_state, spec.loader = spec.loader, cast(Any, self)
+        return spec
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """An ordinary module, which `exec_module` replaces."""
+        """An ordinary module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        name = module.__name__
-        sys.modules[name] = import_module(current_path(name))
+        """Replace a moved module by the one at its new path. Load a split one as Python would."""
+        name, spec = module.__name__, cast(ModuleSpec, module.__spec__)
+        if current_path(name) != name:
+            sys.modules[name] = import_module(current_path(name))
+            return
+        loader = module.__loader__ = spec.loader = spec.loader_state
+        loader.exec_module(module)
+        vars(module)["__getattr__"] = partial(_moved_name, name)
 
 
-def former_names(package: str) -> Callable[[str], Any]:
-    """The `__getattr__` of a package that was a module: finds a name in the modules within it."""
+def _moved_name(former: str, name: str) -> Any:
+    from pkgutil import iter_modules
 
-    def find(name: str) -> Any:
-        from pkgutil import iter_modules
-
-        modules = [found.name for found in iter_modules(sys.modules[package].__path__)]
-        if name not in modules and not name.startswith("_"):
-            for module in (import_module(f"{package}.{each}") for each in modules):
-                if hasattr(module, name):
+    if not name.startswith("_"):
+        home = import_module(PACKAGE + SPLIT[former.removeprefix(PACKAGE)])
+        inner = [found.name for found in iter_modules(getattr(home, "__path__", []))]
+        if name not in inner:  # Python itself imports a module of that name.
+            for path in [f"{home.__name__}.{each}" for each in inner] or [home.__name__]:
+                if hasattr(module := import_module(path), name):
                     return getattr(module, name)
-        raise AttributeError(f"module {package!r} has no attribute {name!r}")
-
-    return find
-
-
-def names_now_in(module: str, *names: str) -> Callable[[str], Any]:
-    """The `__getattr__` of a module from which these names have moved."""
-
-    def find(name: str) -> Any:
-        if name not in names:
-            raise AttributeError(name)
-        return getattr(import_module(module), name)
-
-    return find
+    raise AttributeError(f"module {former!r} has no attribute {name!r}")

@@ -28,6 +28,7 @@ def test_former_modules_that_are_packages_now_have_their_names() -> None:
     found = (ConfigError, FailureDetector, ControlPlane, ControlPlaneOptions)
     assert all(isinstance(item, type) for item in found)
     assert callable(import_module(PACKAGE + "ctl.shown_certificate").shown_certificate)
+    assert callable(import_module(PACKAGE + "node.edges").admin_api)
     assert callable(load_config) and callable(open_objects)
 
 

@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from restate_node.former_paths import names_now_in
 from restate_node.node.diagnosing.service import DiagnosisService
 from restate_node.node.node import Node
 from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
@@ -74,10 +73,6 @@ from restate_node.wire.pb.methods import IntegritySvc as IntegrityMethods
 from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
 
 Handlers = TypeVar("Handlers")
-
-__getattr__ = names_now_in(
-    "restate_node.node.serving.admin_api", "admin_api", "admin_api_with_page"
-)
 
 LONG_TIMEOUT_MS: Final = 60 * 60 * 1000
 """The maximum of `restatectl --request-timeout`. The client decides how long it waits."""

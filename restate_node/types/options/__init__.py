@@ -11,7 +11,3 @@ marked `reloaded`.
 A default of `None` means "decided when the configuration is loaded" or "switched off"; each field
 says which.
 """
-
-from restate_node.former_paths import former_names
-
-__getattr__ = former_names(__name__)

@@ -2,7 +2,6 @@
 
 from restate_node.ctl.command import noun
 from restate_node.ctl.commands.logs import changes, reading
-from restate_node.former_paths import former_names
 
 app = noun(
     "The logs: chains of segments, where they end, and their records.",
@@ -10,5 +9,3 @@ app = noun(
 )
 app.add_typer(reading.app)
 app.add_typer(changes.app)
-
-__getattr__ = former_names(__name__)

@@ -2,10 +2,7 @@
 
 from restate_node.ctl.command import noun
 from restate_node.ctl.commands.nodes import configuration, retirement
-from restate_node.former_paths import former_names
 
 app = noun("The nodes of the cluster.", {"r": "remove", "re": "remove"})
 app.add_typer(configuration.app)
 app.add_typer(retirement.app)
-
-__getattr__ = former_names(__name__)

@@ -2,12 +2,9 @@
 
 from restate_node.ctl.command import noun
 from restate_node.ctl.commands.partitions import integrity, leadership, listing, placement
-from restate_node.former_paths import former_names
 
 app = noun("Partition processors: leaders, followers, and their progress.", {"status": "list"})
 app.add_typer(listing.app)
 app.add_typer(integrity.app)
 app.add_typer(leadership.app, name="leadership", help="Pin and freeze leaders.")
 app.add_typer(placement.app, name="placement", help="Set and freeze replica sets.")
-
-__getattr__ = former_names(__name__)

@@ -2,7 +2,6 @@
 
 from restate_node.ctl.command import noun
 from restate_node.ctl.commands.replicated_loglet import repair, servers
-from restate_node.former_paths import former_names
 
 app = noun(
     "Low level: log servers, and single loglets on them.",
@@ -10,5 +9,3 @@ app = noun(
 )
 app.add_typer(servers.app)
 app.add_typer(repair.app)
-
-__getattr__ = former_names(__name__)

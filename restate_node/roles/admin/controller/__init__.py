@@ -1,7 +1,3 @@
 """The cluster controller: observes the nodes, and places logs and partitions on them. `driver` is
 its loop; the other modules are its state, and the checks of operators' changes.
 """
-
-from restate_node.former_paths import former_names
-
-__getattr__ = former_names(__name__)
