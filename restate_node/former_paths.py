@@ -271,6 +271,7 @@ SPLIT: Final = {
     "roles.admin.controller": "roles.admin.controller",
     "roles.worker.leader": "roles.worker.leader",
     "roles.worker.snapshots": "roles.worker.snapshots",
+    "roles.worker.snapshots.taking": "roles.worker.snapshots.exports",
     "runtime.real.rocksdb": "runtime.real.rocksdb",
     "sim.history": "sim.history",
     "sim.probes": "sim.probes",

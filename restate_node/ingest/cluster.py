@@ -11,14 +11,14 @@ from urllib.parse import urlsplit
 import grpc
 import structlog
 
+from restate_node.types.backoff import Backoff
 from restate_node.wire.ingestion import LAST_RECORDS_PATH, PRODUCERS_MAX
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)
 
 TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"
-PAUSE_S_MIN: Final = 0.1
-PAUSE_S_MAX: Final = 5.0
+RETRIES: Final = Backoff(first_s=0.1, longest_s=5.0)
 ANSWER_TIMEOUT_S: Final = 60.0
 STREAMS_MAX: Final = 100
 """Streams at a time. Nodes and proxies limit them, and HTTP/2 recommends to allow this many."""
@@ -78,7 +78,7 @@ class Cluster:
 
     async def _ask(self, request: pb.LastRecordsRequest) -> Sequence[pb.LastRecord]:
         encode, decode = pb.LastRecordsRequest.SerializeToString, pb.LastRecordsResponse.FromString
-        channels, pause_s = self.channels(), PAUSE_S_MIN
+        channels, failures = self.channels(), 0
         while True:
             call = next(channels).unary_unary(LAST_RECORDS_PATH, encode, decode)
             try:
@@ -92,8 +92,8 @@ class Cluster:
                 if error.code() in PERMANENT:
                     raise CannotIngest(reason) from None
                 logger.warning("no node reports the last records, retrying", reason=reason)
-                await asyncio.sleep(pause_s)
-                pause_s = min(pause_s * 2, PAUSE_S_MAX)
+                await asyncio.sleep(RETRIES.exact_pause_s(failures))
+                failures += 1
             else:
                 self.keeps_bookmarks = True
                 return response.records

@@ -22,15 +22,13 @@ import grpc
 import structlog
 
 from restate_node.ingest.cluster import (
-    PAUSE_S_MAX,
-    PAUSE_S_MIN,
     PERMANENT,
+    RETRIES,
     CannotIngest,
     Cluster,
     reason_of,
 )
 from restate_node.runtime.tasks import task_group
-from restate_node.types.backoff import Backoff
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH, exceeded_limit
 from restate_node.wire.pb import ingestion_pb2 as pb
@@ -97,7 +95,7 @@ class Producer:
                 continue
             name = self._start.producer_id
             logger.warning("stream ended, retrying", producer=name, reason=failure)
-            await asyncio.sleep(Backoff(PAUSE_S_MIN, PAUSE_S_MAX).exact_pause_s(self._failures))
+            await asyncio.sleep(RETRIES.exact_pause_s(self._failures))
             self._failures += 1
             channel = next(channels)
 

@@ -17,10 +17,9 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from restate_node.roles.worker.comparison import copies
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import buffered_rows, replay
-from restate_node.roles.worker.snapshots import offers
+from restate_node.roles.worker.snapshots import exports
 from restate_node.roles.worker.snapshots import taking as snapshots
 from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.sim.load import Load
@@ -77,8 +76,7 @@ class Pace:
             replaced(buffered_rows, "UNWRITTEN_BYTES_MAX", 128 * 1024),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
             replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_look),
-            replaced(offers, "IDLE_S_MAX", COPY_IDLE_SECONDS),
-            replaced(copies, "IDLE_S_MAX", COPY_IDLE_SECONDS),
+            replaced(exports, "IDLE_S_MAX", COPY_IDLE_SECONDS),
             replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),
             replaced(log_trimmer, "ROUNDS_PER_TRIM", 1),
         ]

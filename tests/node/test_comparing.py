@@ -224,7 +224,7 @@ def test_leaders_compare_by_themselves(interval_ms: int) -> None:
 
 def test_copies_are_deleted_when_the_leader_falls_silent(monkeypatch) -> None:
     """Goal: no disk fills. Method: the last message of the comparison has no effect."""
-    monkeypatch.setattr(copies, "IDLE_S_MAX", 2.0)
+    monkeypatch.setattr("restate_node.roles.worker.snapshots.exports.IDLE_S_MAX", 2.0)
 
     async def scenario(world: NodeWorld) -> None:
         await three(world)

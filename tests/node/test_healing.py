@@ -125,7 +125,7 @@ def test_a_node_that_has_trimmed_its_log_grows() -> None:
 @pytest.mark.parametrize("victim", ["node-1", "node-2"])
 def test_a_transfer_survives_the_death_of_either_side(victim: str, monkeypatch) -> None:
     """Goal: it begins again, and the source deletes its checkpoint. Method: a kill midway."""
-    monkeypatch.setattr(offers, "IDLE_S_MAX", 2.0)
+    monkeypatch.setattr("restate_node.roles.worker.snapshots.exports.IDLE_S_MAX", 2.0)
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)

@@ -23,12 +23,12 @@ from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import Clock, Disk, StoreError
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.backoff import Backoff
 
 logger = structlog.get_logger(__name__)
 
 PASS_PAUSE_S: Final = 1.0
-ROUND_PAUSE_S: Final = 0.25
-ROUND_PAUSE_S_MAX: Final = 30.0
+ROUNDS: Final = Backoff(first_s=0.25, longest_s=30.0)
 
 
 async def keep_scrubbed(store: LogStore, disk: Disk, clock: Clock, interval_ms: int) -> None:
@@ -54,7 +54,7 @@ async def keep_repaired(
     store: LogStore, writer: Writer, disk: Disk, new_round: Callable[[], RowRepair]
 ) -> None:
     """Repair damage until cancelled. What remains after a round is tried again, after a pause."""
-    damage, pause_s = store.damage, ROUND_PAUSE_S
+    damage, failures = store.damage, 0
     while True:
         await damage.changes.until(lambda _: bool(damage))
         repair, obstacle = new_round(), None
@@ -65,7 +65,8 @@ async def keep_repaired(
             obstacle = obstacle or found
             await asyncio.sleep(0)
         damage.note_repair(obstacle)
-        pause_s = ROUND_PAUSE_S if obstacle is None else min(2 * pause_s, ROUND_PAUSE_S_MAX)
+        failures = 0 if obstacle is None else failures + 1
+        pause_s = ROUNDS.exact_pause_s(failures)
         if damage.files is None:  # New damage of files may stop the writer, so it ends the pause.
             await wait_at_most(pause_s, damage.changes.until(lambda _: damage.files is not None))
         else:

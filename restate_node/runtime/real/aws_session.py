@@ -27,6 +27,7 @@ from contextlib import contextmanager
 from typing import Any, Final, TypeAlias
 
 from restate_node.runtime.real.sockets.trust import with_usual_trust
+from restate_node.types.backoff import Backoff
 
 PAUSE_SECONDS_MIN: Final = 0.5
 PAUSE_SECONDS_MAX: Final = 10.0
@@ -50,7 +51,7 @@ class FoundCredentials:
         self._search = search
         self._found: Credentials = None
         self._searching = asyncio.Lock()
-        self._pause_seconds = PAUSE_SECONDS_MIN
+        self._failures = 0
         self._search_from = 0.0
 
     async def get_frozen_credentials(self) -> Any:
@@ -100,10 +101,11 @@ class FoundCredentials:
             if found is None:
                 raise NoCredentialsError
         except Exception:
-            self._search_from = now() + self._pause_seconds
-            self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS_MAX)
+            backoff = Backoff(PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
+            self._search_from = now() + backoff.exact_pause_s(self._failures)
+            self._failures += 1
             raise
-        self._pause_seconds = PAUSE_SECONDS_MIN
+        self._failures = 0
         return found
 
 

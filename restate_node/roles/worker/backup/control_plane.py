@@ -9,10 +9,8 @@ FAILED_PRECONDITION.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,13 +23,12 @@ from restate_node.roles.worker.backup.keeper import Keeper
 from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.roles.worker.backup.verification import verify
 from restate_node.roles.worker.backup.workshop import FAILURES
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.roles.worker.reporting import with_progress
+from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.backups import BackupError, Progress, history_name
 from restate_node.types.messages.backups import Drill, ListedFull, Listing, Reclaimed, Verification
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import backup_pb2 as messages
-
-REPORT_INTERVAL_S: Final = 1.0
 
 
 class BackupSvc:
@@ -140,26 +137,19 @@ class BackupSvc:
         return self._agent.uploader, self._agent.keeper
 
 
-async def reported(
+def reported(
     tasks: TaskCenter, work: Callable[[Progress], Awaitable[msgspec.Struct]]
 ) -> AsyncIterator[messages.Report]:
     """Run the work for as long as its caller listens."""
     progress = Progress()
 
-    async def outcome() -> msgspec.Struct | Exception:
+    async def result() -> messages.Report:
         try:
-            return await work(progress)
+            return messages.Report(result=msgspec.json.encode(await work(progress)).decode())
         except FAILURES as failure:
-            return failure
+            raise GrpcError(StatusCode.FAILED_PRECONDITION, str(failure)) from None
 
-    task = tasks.spawn(TaskKind.REQUEST, "operation on a backup", outcome())
-    try:
-        while not (await asyncio.wait((task,), timeout=REPORT_INTERVAL_S))[0]:
-            yield messages.Report(step=progress.step, done=progress.done, total=progress.total)
-    finally:
-        task.cancel()
-    if task.cancelled():
-        raise GrpcError(StatusCode.UNAVAILABLE, "the node is stopping")
-    if isinstance(result := task.result(), Exception):
-        raise GrpcError(StatusCode.FAILED_PRECONDITION, str(result))
-    yield messages.Report(result=msgspec.json.encode(result).decode())
+    def report() -> messages.Report:
+        return messages.Report(step=progress.step, done=progress.done, total=progress.total)
+
+    return with_progress(tasks, "operation on a backup", result, report)

@@ -26,7 +26,7 @@ from restate_node.roles.worker.backup.replaying import Replay, Replayed
 from restate_node.roles.worker.backup.spool import Spool
 from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.roles.worker.comparison.hashing import ReadRows, RowsRead
-from restate_node.roles.worker.snapshots.taking import DiskDirectory
+from restate_node.roles.worker.snapshots.exports import DiskDirectory
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.roles.worker.store_jobs import Cause, JobFailure
 from restate_node.runtime.ports import StoreDamaged

@@ -7,8 +7,7 @@ hours. So the work is a task of its own, and the caller asks again and again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
@@ -16,9 +15,10 @@ from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.comparison.hashing import ReadRows, RowsRead
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor
-from restate_node.roles.worker.snapshots.taking import EXPORTS, SNAPSHOT_FAILURES, DiskDirectory
+from restate_node.roles.worker.snapshots.exports import exported
+from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
 from restate_node.roles.worker.store_jobs import Cause, JobFailure, StoreJobs
-from restate_node.runtime.ports import StoreDamaged, StoreError
+from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.backups import BackupError, StoreCopy
 from restate_node.types.ids import PartitionId
@@ -104,7 +104,8 @@ class StoreCopies:
         store = self._processor(number).sound_store(is_chosen=False)
         if store.applied < request.at_least:
             raise RpcFailure(RpcCode.NOT_READY, f"partition {number} is behind its log")
-        async with self._exported(store) as (attempt, export):
+        attempt = self._attempt(number)
+        async with exported(context.worker.disk, store, f"backup-{attempt}") as export:
             written, directory = store.format, f"{request.full_backup}/{attempt}"
             files = await context.history.write_store(directory, export)
             # Not before the upload: damage may come in between, and opening changes the directory.
@@ -114,22 +115,14 @@ class StoreCopies:
 
     async def _hash(self, request: HashStore) -> StoreHashed:
         store = self._processor(request.partition).sound_store(is_chosen=False)
-        async with self._exported(store) as (_, export):
+        name = f"backup-{self._attempt(store.partition)}"
+        async with exported(self._context.worker.disk, store, name) as export:
             read = await self._read(store, ReadRows(export.path, store.partition, with_hashes=True))
         return StoreHashed(read.applied, read.hashes)
 
-    @asynccontextmanager
-    async def _exported(self, store: PartitionStore) -> AsyncGenerator[tuple[str, DiskDirectory]]:
+    def _attempt(self, partition: PartitionId) -> str:
         """Each attempt has a name of its own: a former leader may still be uploading."""
-        worker, number = self._context.worker, store.partition
-        attempt = f"{number}-{worker.rng.getrandbits(32):08x}"
-        export = DiskDirectory(worker.disk, f"{EXPORTS}/{number}/backup-{attempt}")
-        try:
-            await store.export(export.path)
-            yield attempt, export
-        finally:
-            with suppress(StoreError):  # The next start removes any leftovers.
-                await export.clear()
+        return f"{partition}-{self._context.worker.rng.getrandbits(32):08x}"
 
     async def _read(self, store: PartitionStore, job: ReadRows) -> RowsRead:
         """After damage the processor replaces its store, and the caller asks again."""

@@ -11,19 +11,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import Final
 
 from restate_node.protocol.comparison.key_texts import key_text
 from restate_node.protocol.comparison.verdict import Verdict
 from restate_node.roles.worker.replica.processor import PartitionProcessor
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.roles.worker.reporting import REPORT_INTERVAL_S, with_progress
+from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.messages.processors import ReplayStatus
 from restate_node.wire.pb import integrity_pb2 as messages
-
-REPORT_INTERVAL_S: Final = 1.0
 
 
 class IntegritySvc:
@@ -36,28 +34,20 @@ class IntegritySvc:
         self._processor = processor
         self._tasks = tasks
 
-    async def verify_partition(
+    def verify_partition(
         self, request: messages.VerifyPartitionRequest
     ) -> AsyncIterator[messages.VerifyPartitionResponse]:
         """Empty messages, and then the verdict."""
 
-        async def compare() -> Verdict | RpcFailure:
+        async def compare() -> messages.VerifyPartitionResponse:
             try:
-                return await self._processor(PartitionId(request.partition_id)).compare()
+                verdict = await self._processor(PartitionId(request.partition_id)).compare()
             except RpcFailure as failure:
-                return failure
+                raise _status(failure) from None
+            return messages.VerifyPartitionResponse(verdict=_message(verdict))
 
-        task = self._tasks.spawn(TaskKind.REQUEST, "compare replicas", compare())
-        try:
-            while not (await asyncio.wait((task,), timeout=REPORT_INTERVAL_S))[0]:
-                yield messages.VerifyPartitionResponse()
-        finally:
-            task.cancel()
-        if task.cancelled():
-            raise GrpcError(StatusCode.UNAVAILABLE, "the node is stopping")
-        if isinstance(outcome := task.result(), RpcFailure):
-            raise _status(outcome)
-        yield messages.VerifyPartitionResponse(verdict=_message(outcome))
+        empty = messages.VerifyPartitionResponse
+        return with_progress(self._tasks, "compare replicas", compare, empty)
 
     async def rebuild_replica(
         self, request: messages.RebuildReplicaRequest

@@ -1,20 +1,18 @@
 """A replica's part in a comparison: it keeps a copy of its rows, and hashes it on request.
 
 The replica applies nothing between the record `CompareRows` and its copy, which takes a flush and a
-few links. Hashing may take minutes, so the leader repeats its request until the answer is there. A
-copy that gets no request for `IDLE_S_MAX` is deleted.
+few links. Hashing may take minutes, so the leader repeats its request until the answer is there.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 from restate_node.roles.worker.comparison.hashing import HashCopy
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.snapshots.taking import EXPORTS
+from restate_node.roles.worker.snapshots.exports import Export, export_path
 from restate_node.roles.worker.store_jobs import Cause, JobFailure
 from restate_node.runtime.ports import StoreDamaged, StoreError
 from restate_node.runtime.tasks import TaskKind
@@ -24,7 +22,6 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import Hashing, HashRows, RowHashes
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 
-IDLE_S_MAX: Final = 60.0
 ANSWER_S_MAX: Final = 1.0
 REACH_S_MAX: Final = 20.0
 """How long a comparison waits for a replica to apply its record."""
@@ -35,19 +32,18 @@ class RowCopy:
 
     def __init__(self, store: PartitionStore, context: WorkerContext) -> None:
         self.lsn = store.applied
-        self.is_closed = asyncio.Event()
+        self._export = Export(context.disk, export_path(store, f"compared-{self.lsn}"))
+        self.is_closed = self._export.is_closed
         self._store = store
         self._context = context
-        self._path = f"{EXPORTS}/{store.partition}/compared-{self.lsn}"
         self._is_made = asyncio.Event()
         self._failure: JobFailure | None = None
-        self._requests = 0
         self._work: tuple[HashRows, asyncio.Task[RowHashes | JobFailure]] | None = None
 
     async def make(self) -> None:
         """The store MUST apply nothing meanwhile."""
         try:
-            await self._store.export(self._path)
+            await self._export.make(self._store)
         except StoreError as error:
             self._failure = JobFailure.of(error)
         finally:
@@ -56,7 +52,7 @@ class RowCopy:
 
     async def answer(self, request: HashRows) -> Hashing:
         """Raises RpcFailure."""
-        self._requests += 1
+        self._export.requests += 1
         if self._work is None or (self._work[0] != request and self._work[1].done()):
             task = self._context.tasks.spawn(TaskKind.REQUEST, "hash rows", self._hash(request))
             self._work = request, task
@@ -71,23 +67,18 @@ class RowCopy:
 
     async def _hash(self, request: HashRows) -> RowHashes | JobFailure:
         await self._is_made.wait()
-        job = HashCopy(self._path, request)
+        job = HashCopy(self._export.path, request)
         hashed = self._failure or await self._context.jobs.run(job, RowHashes)
         if isinstance(hashed, JobFailure) and hashed.cause is Cause.DAMAGE:
             self._store.damage.set(StoreDamaged(hashed.reason))
         return hashed
 
     async def _keep(self) -> None:
-        requests = -1
-        while self._requests > requests and not self.is_closed.is_set():
-            requests = self._requests
-            await wait_at_most(IDLE_S_MAX, self.is_closed.wait())
-        self.is_closed.set()
+        await self._export.until_unused()
         if self._work is not None:
             self._work[1].cancel()
             await asyncio.wait((self._work[1],))
-        with suppress(StoreError):  # The next start removes any leftovers.
-            await self._context.disk.discard(self._path)
+        await self._export.delete()
 
 
 class RowCopies:

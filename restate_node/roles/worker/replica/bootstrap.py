@@ -48,9 +48,10 @@ from restate_node.roles.worker.replica.errors import (
 )
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.snapshots.errors import NoSnapshot, SnapshotError, SnapshotTooOld
+from restate_node.roles.worker.snapshots.exports import DiskDirectory
 from restate_node.roles.worker.snapshots.peers import PeerStores
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
-from restate_node.roles.worker.snapshots.taking import DOWNLOADS, DiskDirectory
+from restate_node.roles.worker.snapshots.taking import DOWNLOADS
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PlainNodeId, plain_text

@@ -15,22 +15,21 @@ next node.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Generator
 from contextlib import contextmanager
 from typing import Final
 
+from restate_node.roles.worker.reporting import with_progress
 from restate_node.roles.worker.snapshots.errors import SnapshotError
 from restate_node.roles.worker.snapshots.repository import ListedSnapshot, SnapshotRepository
 from restate_node.roles.worker.snapshots.transfer import Nowhere
 from restate_node.runtime.ports import ObjectStoreError
-from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.types.snapshots import SnapshotId
 from restate_node.wire.pb import operator_pb2 as messages
 
-REPORT_INTERVAL_S: Final = 1.0
 NO_REPOSITORY: Final = "no snapshot repository is configured: set worker.snapshots.destination"
 
 
@@ -49,7 +48,7 @@ class SnapshotsSvc:
             listed = await repository.list_snapshots(PartitionId(request.partition_id))
         return messages.ListSnapshotsResponse(snapshots=[_message(row) for row in listed])
 
-    async def verify_snapshot(
+    def verify_snapshot(
         self, request: messages.VerifySnapshotRequest
     ) -> AsyncIterator[messages.VerifySnapshotResponse]:
         """Reports the bytes read so far every second, and the verdict at the end."""
@@ -58,42 +57,23 @@ class SnapshotsSvc:
             snapshot = SnapshotId.parse(request.snapshot_id)
         target = Nowhere()
 
-        async def verify() -> ListedSnapshot | GrpcError | None:
-            try:
-                with _repository_errors():
-                    return await repository.verify(partition, snapshot, target)
-            except GrpcError as error:
-                return error
+        async def verify() -> messages.VerifySnapshotResponse:
+            with _repository_errors():
+                found = await repository.verify(partition, snapshot, target)
+            if found is None:
+                text = f"partition {partition} has no snapshot {snapshot}, or has it no longer"
+                raise GrpcError(StatusCode.NOT_FOUND, text)
+            return messages.VerifySnapshotResponse(verdict=_message(found))
 
-        task = self._tasks.spawn(TaskKind.REQUEST, f"verify {snapshot}", verify())
-        try:
-            while not task.done():
-                yield messages.VerifySnapshotResponse(read_bytes=target.read_bytes)
-                await asyncio.wait((task,), timeout=REPORT_INTERVAL_S)
-            yield messages.VerifySnapshotResponse(verdict=_verdict(task, partition, snapshot))
-        finally:
-            task.cancel()
+        def progress() -> messages.VerifySnapshotResponse:
+            return messages.VerifySnapshotResponse(read_bytes=target.read_bytes)
+
+        return with_progress(self._tasks, f"verify {snapshot}", verify, progress, at_once=True)
 
     def _present(self) -> SnapshotRepository:
         if self._repository is None:
             raise GrpcError(StatusCode.FAILED_PRECONDITION, NO_REPOSITORY)
         return self._repository
-
-
-def _verdict(
-    task: asyncio.Task[ListedSnapshot | GrpcError | None],
-    partition: PartitionId,
-    snapshot: SnapshotId,
-) -> messages.RetainedSnapshot:
-    if task.cancelled():
-        raise GrpcError(StatusCode.UNAVAILABLE, "the node is stopping")
-    outcome = task.result()
-    if isinstance(outcome, GrpcError):
-        raise outcome
-    if outcome is None:
-        text = f"partition {partition} has no snapshot {snapshot}, or has it no longer"
-        raise GrpcError(StatusCode.NOT_FOUND, text)
-    return _message(outcome)
 
 
 @contextmanager

@@ -1,9 +1,7 @@
 """Sends checkpoints of this node's partition stores to other replicas (`peers` receives them).
 
-A checkpoint consists of links, so the replica goes on meanwhile, and may even stop. The receiver
-asks for one piece at a time, and the sender reads one ahead: that bounds the memory, and the disk
-slows the reads down while this node is busy. A checkpoint that gets no request for `IDLE_S_MAX` is
-deleted.
+The receiver asks for one piece at a time, and the sender reads one ahead: that bounds the memory,
+and the disk slows the reads down while this node is busy.
 """
 
 from __future__ import annotations
@@ -11,18 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.snapshots.taking import EXPORTS, DiskDirectory
+from restate_node.roles.worker.snapshots.exports import Export, export_path
 from restate_node.roles.worker.snapshots.transfer import ContentDigest
 from restate_node.runtime.ports import Disk, Pieces, StoreError
 from restate_node.runtime.tasks import TaskKind
-from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.messages.checkpoints import (
     CheckpointOpened,
     CheckpointPiece,
@@ -33,23 +29,19 @@ from restate_node.types.messages.checkpoints import (
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 
 OFFERS_MAX: Final = 16
-IDLE_S_MAX: Final = 60.0
 
 
-class Offer:
+class Offer(Export):
     """One checkpoint, and how far it was read."""
 
     def __init__(self, disk: Disk, path: str) -> None:
-        self.directory = DiskDirectory(disk, path)
+        super().__init__(disk, path)
         self.unread = deque[str]()
-        self.requests = 0
-        self.is_closed = asyncio.Event()
-        self._disk = disk
         self._file: tuple[Pieces, ContentDigest] | None = None
         self._ahead: CheckpointPiece | StoreError | None = None
         self._busy = asyncio.Lock()
 
-    async def read(self, number: int) -> CheckpointPiece:
+    async def read_piece(self, number: int) -> CheckpointPiece:
         """The next piece. Raises RpcFailure, StoreError."""
         async with self._busy:
             if number != self.requests or not self.unread:
@@ -72,7 +64,7 @@ class Offer:
     async def _load(self) -> CheckpointPiece | StoreError:
         try:
             if self._file is None:
-                self._file = self.directory.read(self.unread[0]), ContentDigest()
+                self._file = self.read(self.unread[0]), ContentDigest()
             return await self._disk.in_thread(partial(_next_piece, *self._file))
         except StoreError as error:
             return error
@@ -82,8 +74,7 @@ class Offer:
             self.unread.clear()
             if self._file is not None:
                 self._file[0].close()
-        with suppress(StoreError):  # The next start removes any leftovers.
-            await self.directory.clear()
+        await super().delete()
 
 
 def _next_piece(pieces: Pieces, digest: ContentDigest) -> CheckpointPiece:
@@ -115,24 +106,22 @@ class Offers:
                 RpcCode.OVERLOADED, "too many replicas get their stores from this node"
             )
         store, number = self._sound_store(request), self._context.rng.getrandbits(63)
-        path = f"{EXPORTS}/{request.partition}/for-peer-{number}"
-        offer = self._offers[number] = Offer(self._context.disk, path)
+        offer = self._offers[number] = Offer(
+            self._context.disk, export_path(store, f"for-peer-{number}")
+        )
         try:
-            applied = await store.export(path)
-            files = tuple((file.name, file.size_bytes) for file in offer.directory.files())
+            await offer.make(store)
+            files = tuple((file.name, file.size_bytes) for file in offer.files())
         except StoreError as error:
             offer.is_closed.set()
             raise RpcFailure(RpcCode.FAILED, str(error)) from None
         finally:
             self._context.tasks.spawn(TaskKind.BACKGROUND, "checkpoint", self._keep(number, offer))
         offer.unread.extend(name for name, _ in files)
-        return CheckpointOpened(number, applied, files)
+        return CheckpointOpened(number, offer.applied, files)
 
     async def _keep(self, number: int, offer: Offer) -> None:
-        requests = -1
-        while offer.requests > requests and not offer.is_closed.is_set():
-            requests = offer.requests
-            await wait_at_most(IDLE_S_MAX, offer.is_closed.wait())
+        await offer.until_unused()
         del self._offers[number]
         await offer.delete()
 
@@ -140,7 +129,7 @@ class Offers:
         if (offer := self._offers.get(request.checkpoint)) is None:
             raise RpcFailure(RpcCode.FORBIDDEN, "the checkpoint is no longer kept")
         try:
-            piece = await offer.read(request.number)
+            piece = await offer.read_piece(request.number)
         except StoreError as error:
             offer.is_closed.set()
             raise RpcFailure(RpcCode.FAILED, str(error)) from None

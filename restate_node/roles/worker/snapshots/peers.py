@@ -20,7 +20,7 @@ import structlog
 
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.store_sources import sources
-from restate_node.roles.worker.snapshots.taking import DiskDirectory
+from restate_node.roles.worker.snapshots.exports import DiskDirectory
 from restate_node.roles.worker.snapshots.transfer import ContentDigest
 from restate_node.runtime.ports import Disk, Write
 from restate_node.types.ids import PartitionId, PlainNodeId, plain_text

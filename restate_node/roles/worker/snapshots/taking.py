@@ -17,8 +17,8 @@ every failure of a snapshot, also an unexpected one.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from typing import Final
 
 import structlog
@@ -27,9 +27,9 @@ from restate_node.protocol.snapshot_policy import NewestSnapshot, SnapshotPolicy
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots.errors import SnapshotError
+from restate_node.roles.worker.snapshots.exports import EXPORTS, exported
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
-from restate_node.roles.worker.snapshots.transfer import Fill, SourceFile
-from restate_node.runtime.ports import Disk, ObjectStoreError, Pieces, StoreError
+from restate_node.runtime.ports import Disk, ObjectStoreError, StoreError
 from restate_node.types.backoff import jittered
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
@@ -37,7 +37,6 @@ from restate_node.types.snapshots import LatestSnapshot, RetainedSnapshot, Snaps
 
 logger = structlog.get_logger(__name__)
 
-EXPORTS: Final = "db-snapshots"
 DOWNLOADS: Final = "pp-snapshots"
 CHECK_INTERVAL_S: Final = 1.0
 REFRESH_INTERVAL_S: Final = 30.0
@@ -50,30 +49,6 @@ SNAPSHOT_FAILURES: Final = (SnapshotError, ObjectStoreError, StoreError)
 
 class TargetNotReached(SnapshotError):
     """The partition has not yet applied the LSN that the snapshot must reach."""
-
-
-class DiskDirectory:
-    """A directory of the disk, as source and target of a transfer."""
-
-    def __init__(self, disk: Disk, path: str) -> None:
-        self._disk = disk
-        self.path = path
-
-    def files(self) -> Sequence[SourceFile]:
-        """The files, ordered by name."""
-        return [SourceFile(file.name, file.size_bytes) for file in self._disk.list_files(self.path)]
-
-    def read(self, name: str) -> Pieces:
-        """The content of a file."""
-        return self._disk.read_pieces(f"{self.path}/{name}")
-
-    async def write(self, name: str, fill: Fill) -> None:
-        """Write a file atomically."""
-        await self._disk.write_pieces(f"{self.path}/{name}", fill)
-
-    async def clear(self) -> None:
-        """Remove the directory."""
-        await self._disk.discard(self.path)
 
 
 def remove_leftovers(disk: Disk) -> None:
@@ -214,28 +189,24 @@ class PartitionSnapshots:
 
     async def _publish(self) -> RetainedSnapshot:
         disk, number = self._context.disk, self._partition.id
-        export = SnapshotId.create(
+        name = SnapshotId.create(
             self._context.clock.unix_ms(), self._context.rng.getrandbits(_RANDOM_BITS)
         )
-        directory = DiskDirectory(disk, f"{EXPORTS}/{number}/{export}")
         try:
             with _contained():
-                applied = await self._store.export(directory.path)
-                published = await self._repository.publish(
-                    number,
-                    directory,
-                    min_applied_lsn=applied,
-                    key_range=self._partition.key_range,
-                    log_id=self._partition.log_id,
-                    # Read behind the export, which may hold later records.
-                    written=self._store.format,
-                )
+                async with exported(disk, self._store, str(name)) as export:
+                    published = await self._repository.publish(
+                        number,
+                        export,
+                        min_applied_lsn=export.applied,
+                        key_range=self._partition.key_range,
+                        log_id=self._partition.log_id,
+                        # Read behind the export, which may hold later records.
+                        written=self._store.format,
+                    )
         except SNAPSHOT_FAILURES as error:
             self._write_failure = str(error)
             raise
-        finally:
-            with suppress(StoreError):  # The next start removes any leftovers.
-                await directory.clear()
         self._status, self._write_failure = published.status, None
         self._jitter = self._context.rng.random()
         logger.info(

@@ -20,10 +20,12 @@ import mmap
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
 from restate_node.runtime.real.threads import finish_in_thread
+from restate_node.types.backoff import Backoff
 
 SETTINGS: Final = Path("/sys/kernel/mm/transparent_hugepage")
 MADV_COLLAPSE: Final = 25
@@ -31,20 +33,17 @@ BLOCK_BYTES: Final = 2 * 1024 * 1024
 RESIDENT_SHARE_MIN: Final = 0.9
 PAGE_ENTRY_BYTES: Final = 8
 PRESENT_BIT: Final = 63
-PAUSE_S_MIN: Final = 1.0
-PAUSE_S_MAX: Final = 300.0
+PAUSES: Final = Backoff(first_s=1.0, longest_s=300.0)
 
 
 async def keep_in_huge_pages(serving: asyncio.Event) -> None:
     """Move new blocks while the process serves: often at first, when its heap grows most."""
     await serving.wait()
-    pause_s = PAUSE_S_MIN
     with suppress(OSError):  # A sandbox hides the files of the process.
-        while True:
-            await asyncio.sleep(pause_s)
+        for moves in count():
+            await asyncio.sleep(PAUSES.exact_pause_s(moves))
             if are_allowed():
                 await finish_in_thread(collapse)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
 def are_allowed(settings: Path = SETTINGS) -> bool:
@@ -77,6 +76,6 @@ def collapse() -> None:
 
 def _resident_share(pagemap: int, address: int) -> float:
     """Not by `mincore`: filters of system calls may kill the process for that."""
-    first, count = address // mmap.PAGESIZE, BLOCK_BYTES // mmap.PAGESIZE
-    entries = os.pread(pagemap, count * PAGE_ENTRY_BYTES, first * PAGE_ENTRY_BYTES)
-    return sum(entry >> PRESENT_BIT for entry in memoryview(entries).cast("Q")) / count
+    first, pages = address // mmap.PAGESIZE, BLOCK_BYTES // mmap.PAGESIZE
+    entries = os.pread(pagemap, pages * PAGE_ENTRY_BYTES, first * PAGE_ENTRY_BYTES)
+    return sum(entry >> PRESENT_BIT for entry in memoryview(entries).cast("Q")) / pages

@@ -32,11 +32,11 @@ async def test_reading_ahead_changes_no_answer(tmp_path: Path, reads_ahead: int)
         CheckpointPiece(b"", hashlib.sha256().hexdigest()),
     ]
     for number, piece in enumerate(expected):
-        assert await offer.read(number) == piece
+        assert await offer.read_piece(number) == piece
         for _ in range(reads_ahead):
             await offer.read_ahead()
     with pytest.raises(StoreError, match="gone"):
-        await offer.read(len(expected))
+        await offer.read_piece(len(expected))
     await offer.delete()
     await offer.read_ahead()
     assert not (tmp_path / "offer").exists()
