@@ -12,7 +12,8 @@ def prepare_imports() -> None:
     """Pause the garbage collector until the loop runs, and load structlog without rich.
 
     Imports leave little garbage, and collections take a tenth of the start. structlog loads rich
-    if it can, which takes 4 MB, for a renderer that nodes do not use.
+    if it can, which takes 4 MB, for a renderer that nodes do not use. It has no switch for that,
+    so `tests/node/test_cheap_start.py` checks that hiding rich is still needed, and harmless.
     """
     gc.disable()
     modules: dict[str, Any] = sys.modules

@@ -80,7 +80,8 @@ def watch_process(
     watchdog.start()
     meters.readers.append(partial(_read_process, watchdog))
     tasks.spawn(TaskKind.BACKGROUND, "unused memory", return_unused(memory_bytes // 2))
-    tasks.spawn(TaskKind.BACKGROUND, "huge pages", keep_in_huge_pages(serving))
+    if live.options.huge_pages:
+        tasks.spawn(TaskKind.BACKGROUND, "huge pages", keep_in_huge_pages(serving))
     live.follow(change_log_filter)
     if (certificates := security.certificates) is not None:
         tasks.spawn(TaskKind.BACKGROUND, "certificates", certificates.refresh())

@@ -71,10 +71,10 @@ def configure(
         if line_format is LineFormat.JSON
         else _LineRenderer(colours=colours and line_format is LineFormat.PRETTY)
     )
-    own_class: Any = type("Logger", (_skipping_below(admitted),), {})
+    admission = _Admission(admitted)
     structlog.configure(
         processors=[
-            _Admission(admitted),
+            admission,
             structlog.contextvars.merge_contextvars,
             _with_former_fields,
             structlog.processors.add_log_level,
@@ -83,7 +83,7 @@ def configure(
             RECENT_LINES,
             renderer,
         ],
-        wrapper_class=own_class,
+        wrapper_class=_logger_class(admission),
         logger_factory=partial(_Output, stream),
         cache_logger_on_first_use=True,
     )
@@ -95,21 +95,14 @@ def configure(
 
 def change_filter(admitted: LogFilter) -> None:
     """Replace the filter of `configure`, also for the loggers in use. Otherwise, do nothing."""
-    config = structlog.get_config()
-    admission = config["processors"][0]
+    admission = structlog.get_config()["processors"][0]
     if not isinstance(admission, _Admission):
         return
     for name in admission.admitted.levels:
         logging.getLogger(name).setLevel(logging.NOTSET if name else logging.ERROR)
-    admission.admitted = admitted
-    # Loggers keep their class, whose methods below the least level do nothing at no cost.
-    config["wrapper_class"].__bases__ = (_skipping_below(admitted),)
+    admission.use(admitted)
     for name, level in admitted.levels.items():
         logging.getLogger(name).setLevel(level)
-
-
-def _skipping_below(admitted: LogFilter) -> type:
-    return structlog.make_filtering_bound_logger(min(admitted.least, logging.CRITICAL))
 
 
 def log_uncaught_exceptions() -> None:
@@ -149,12 +142,35 @@ class _Admission:
     """Drops the lines that the filter does not admit."""
 
     def __init__(self, admitted: LogFilter) -> None:
+        self.use(admitted)
+
+    def use(self, admitted: LogFilter) -> None:
         self.admitted = admitted
+        self.least = admitted.least
 
     def __call__(self, logger: Any, method: str, event: EventDict) -> EventDict:
         if not self.admitted.admits(logger.name, _LEVELS[method.upper()]):
             raise structlog.DropEvent
         return event
+
+
+def _logger_class(admission: _Admission) -> Any:
+    """Loggers that skip a frequent line below the filter before they build its event."""
+    unfiltered: Any = structlog.make_filtering_bound_logger(logging.NOTSET)
+
+    class Logger(unfiltered):
+        def is_enabled_for(self, level: int) -> bool:
+            return level >= admission.least
+
+        def debug(self, event: str, *arguments: Any, **fields: Any) -> None:
+            if admission.least <= logging.DEBUG:
+                unfiltered.debug(self, event, *arguments, **fields)
+
+        def info(self, event: str, *arguments: Any, **fields: Any) -> None:
+            if admission.least <= logging.INFO:
+                unfiltered.info(self, event, *arguments, **fields)
+
+    return Logger
 
 
 class _Libraries(logging.Handler):

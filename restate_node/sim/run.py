@@ -328,7 +328,9 @@ class SimulatedRun:
         for life in self.world.lives:
             if life.node.running is None or _suspects(life.node.running.membership):
                 return False
-            for status in life.node.partitions.statuses() if life.node.partitions else []:
+            if life.node.partitions is None:
+                continue
+            for status in life.node.partitions.statuses():
                 if status.replay_status is not ReplayStatus.ACTIVE:
                     return False
                 if status.effective_mode is RunMode.LEADER:
@@ -404,8 +406,8 @@ class SimulatedRun:
         for life in lives:
             self._spawn(life, read(life), "last reader")
         await self._until(lambda: len(done) == len(lives), READ_SECONDS_MAX)
-        for life in lives if not self._is_beyond else ():
-            if life.name not in done:
+        for life in lives:
+            if life.name not in done and not self._is_beyond:
                 self.found(
                     f"{life.name} could not read its log to the tail within "
                     f"{READ_SECONDS_MAX:.0f}s, although there are no faults any more"

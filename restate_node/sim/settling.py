@@ -95,8 +95,10 @@ class Settling:
     def _led(self) -> Iterator[PartitionStore]:
         for life in self.world.lives:
             worker = life.node.partitions
-            for status in worker.statuses() if worker is not None else []:
-                store = worker.stores().get(status.partition) if worker is not None else None
+            if worker is None:
+                continue
+            for status in worker.statuses():
+                store = worker.stores().get(status.partition)
                 if status.effective_mode is RunMode.LEADER and store is not None:
                     yield store
 

@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from restate_node.runtime.log_filter import parse_log_filter
-from restate_node.runtime.telemetry import LineFormat, configure
+from restate_node.runtime.telemetry import LineFormat, change_filter, configure
 
 INFO, _ = parse_log_filter("info")
 
@@ -111,3 +111,17 @@ def test_events_keep_the_fields_of_earlier_releases() -> None:
     configure(LineFormat.JSON, INFO, colours=False, output=output)
     structlog.get_logger("test").warning("task failed", reason="why")
     assert json.loads(output.getvalue()).items() >= {"reason": "why", "error": "why"}.items()
+
+
+def test_a_logger_in_use_follows_a_new_filter() -> None:
+    """Goal: a reload needs no new loggers. How: lower the level, and raise it."""
+    output = io.StringIO()
+    configure(LineFormat.JSON, INFO, colours=False, output=output)
+    logger = structlog.get_logger("test").bind(a=1)
+    for level in ("info", "debug", "error"):
+        change_filter(parse_log_filter(level)[0])
+        assert logger.is_enabled_for(logging.DEBUG) is (level == "debug")
+        for log in (logger.debug, logger.info, logger.warning):
+            log(level)
+    events = [json.loads(line)["event"] for line in output.getvalue().splitlines()]
+    assert events == ["info"] * 2 + ["debug"] * 3

@@ -33,7 +33,8 @@ def merged(
 ) -> dict[str, Any]:
     """Dotted key and raw value of every option that was given; other keys are left out."""
     given = {**file, **environ, **flags}
-    if len(given) < len(file) + len(environ) + len(flags):
+    have_common_keys = len(given) < len(file) + len(environ) + len(flags)
+    if have_common_keys:
         return _by_precedence(file, environ, flags)
     return {key: given[key] for key in known_keys() if key in given}
 

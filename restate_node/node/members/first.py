@@ -40,8 +40,10 @@ def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
     """Why the further members could not run, and what to change."""
     if plan.further and sys.platform != "linux":
         return "several members need Linux: set members = 1"
+    if options.use_random_ports:
+        return None
     own_ports = {options.admin.bind_port, options.ingress.bind_port}
-    for number in () if options.use_random_ports else plan.further:
+    for number in plan.further:
         port = port_of(options, number)
         if port > PORT_MAX or port in own_ports:
             return f"member {number} cannot have the port {port}: change bind-port"

@@ -119,7 +119,8 @@ class Reloader:
         after, is_accepted = await finish_in_thread(lambda: self._read(before, is_asked))
         self._note_mounts(await finish_in_thread(partial(mounted_alone, self._stamps())))
         known, self._certificates = self._certificates, _certificate_stamps(after.options)
-        if _provider(after.options) == _provider(before.options) is not None:
+        provider = _provider(after.options)
+        if provider is not None and provider == _provider(before.options):
             after = replace(after, key_set=self._live.settings.value.key_set)
         if after == self._live.settings.value and self._certificates == known and not is_asked:
             return

@@ -104,7 +104,9 @@ def _fields(message: Message, prefix: str = "") -> Iterator[str]:
     """`name=value` for the numbers and names of a request, also if they are 0. Bytes are payloads:
     of a JSON document, only its name is shown. URLs lose their credentials.
     """
-    for field in message.DESCRIPTOR.fields if prefix.count(".") < DEPTH_MAX else ():
+    if prefix.count(".") >= DEPTH_MAX:
+        return
+    for field in message.DESCRIPTOR.fields:
         if field.has_presence and not message.HasField(field.name):
             continue
         found: Any = getattr(message, field.name)
@@ -112,7 +114,8 @@ def _fields(message: Message, prefix: str = "") -> Iterator[str]:
             if isinstance(value, Message):
                 yield from _fields(value, f"{prefix}{field.name}.")
             elif isinstance(value, bytes):
-                yield from _name_in(value) if field.name == "json" else ()
+                if field.name == "json":
+                    yield from _name_in(value)
             elif value is not False and value != "" and not _SECRET.search(field.name):
                 yield f"{prefix}{field.name}={without_credentials(str(value))}"
 

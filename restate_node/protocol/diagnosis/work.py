@@ -225,8 +225,10 @@ def backlogs(situation: Situation) -> Iterator[Finding]:
 
 
 def schedules(situation: Situation) -> Iterator[Finding]:
+    if _is_stopped(situation):
+        return
     missed = [one for work in _work(situation) for one in work.schedules]
-    for one in missed[:FINDINGS_MAX] if not _is_stopped(situation) else ():
+    for one in missed[:FINDINGS_MAX]:
         cause = one.problem or "its leader is behind"
         remedy = Remedy("To see its state, run", "restatectl schedules list")
         if one.running is not None and one.problem is None:

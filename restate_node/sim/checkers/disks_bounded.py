@@ -29,9 +29,10 @@ def find(history: History) -> Iterator[str]:
         for directory in disk.directories:
             if directory.startswith(TEMPORARY) and (disk.host, directory) in old:
                 yield f"{disk.host} still has files in {directory} at {seen.at:.3f}s"
-        for log, count in disk.batches if rule.mode == "replica-set-only" else ():
-            if log < PARTITION_LOGS_MAX and count > BATCHES_MAX:
-                yield f"{disk.host} still has {count} batches of log {log} at {seen.at:.3f}s"
+        if rule.mode == "replica-set-only":
+            for log, count in disk.batches:
+                if log < PARTITION_LOGS_MAX and count > BATCHES_MAX:
+                    yield f"{disk.host} still has {count} batches of log {log} at {seen.at:.3f}s"
 
 
 CHECKER = Checker("D1", "disks hold neither trimmable records nor leftover stores, at rest", find)

@@ -58,7 +58,9 @@ def _new_epochs(history: History, settled: float, until: float) -> Iterator[str]
 def _moved_replicas(history: History, settled: float) -> Iterator[str]:
     before: dict[int, PartitionSeen] = {}
     for seen in history.of(ClusterSeen):
-        for partition in seen.partitions if seen.at >= settled else ():
+        if seen.at < settled:
+            continue
+        for partition in seen.partitions:
             former = before.get(partition.partition)
             if former is not None and former.replicas != partition.replicas:
                 yield (

@@ -121,8 +121,10 @@ def working_replicas(world: World, partition: int) -> dict[int, StoreImage]:
 def _replicas(world: World, partition: int) -> Iterator[tuple[PlainNodeId, ProcessorStatus]]:
     for life in world.lives:
         me, worker = life.node.cache.me, life.node.partitions
-        for status in worker.statuses() if worker else []:
-            if status.partition == partition and me is not None:
+        if worker is None or me is None:
+            continue
+        for status in worker.statuses():
+            if status.partition == partition:
                 yield me.id, status
 
 
@@ -142,8 +144,9 @@ def _looks_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) 
     )
     there = bool(state.nodes) and all(node.HasField("alive") for node in state.nodes.values())
     tails.clear()
-    for number, row in rows if there else ():
-        tails[number] = max(row.target_tail_lsn.value, tails.get(number, 0))
+    if there:
+        for number, row in rows:
+            tails[number] = max(row.target_tail_lsn.value, tails.get(number, 0))
     led = {number for number, row in rows if row.effective_mode == WireMode.LEADER}
     calm = all(row.replay_status == ReplayStatus.ACTIVE for _, row in rows)
     return there and calm and abreast and len(led) == partitions

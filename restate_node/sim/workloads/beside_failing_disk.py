@@ -71,9 +71,10 @@ async def _write(life: NodeLife) -> tuple[int, ...]:
 def _duties(life: NodeLife, witness: NodeLife) -> Iterator[str]:
     """The node's own metadata may be old, so the logs are read at the witness."""
     node, server = life.node, life.node.metadata_server
-    for status in node.partitions.statuses() if node.partitions else ():
-        if status.effective_mode is RunMode.LEADER:
-            yield f"the leader of partition {status.partition}"
+    if node.partitions:
+        for status in node.partitions.statuses():
+            if status.effective_mode is RunMode.LEADER:
+                yield f"the leader of partition {status.partition}"
     cache = witness.node.cache
     for partition in cache.partition_table.value.partitions.values():
         tail = cache.logs.value.chains[partition.log_id].tail

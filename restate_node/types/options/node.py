@@ -62,6 +62,9 @@ class NodeOptions:
         int | None,
         count("Has no effect. To use further cores, set members.", None, 1, 64, "auto"),
     ] = None
+    huge_pages: Annotated[
+        bool, flag("Move used memory into huge pages, from Linux 6.1. Saves processor time.")
+    ] = True
     cluster_name: Annotated[
         str, text("Name of the cluster; nodes of another cluster are refused.")
     ] = "localcluster"

@@ -57,7 +57,9 @@ class LogReading:
         if chain is None or last >= chain.tail.base_lsn:
             page.tail_lsn = (await self._bifrost.find_tail(log)).tail.lsn
             last = min(last, page.tail_lsn - 1)
-        for delivery in await self._deliveries(log, first) if first <= last else ():
+        if first > last:
+            return page
+        for delivery in await self._deliveries(log, first):
             if delivery.first > last:
                 break
             page.stretches.append(stretch_of(delivery, last))

@@ -49,17 +49,19 @@ async def expire(
     gone = catalog.expired(now_ms, kept_ms)
     kept = [base.full for base in catalog.bases if base not in gone]
     needless: list[_Needless] = []
-    for fingerprint in catalog.claim.histories if kept else ():
-        own = [full for full in kept if full.fingerprint == fingerprint]
-        unusable = [full.name for full in catalog.unusable if full.fingerprint == fingerprint]
-        if (own or kept)[0].at_ms <= now_ms - kept_ms:
-            unusable = [name for name in unusable if own and name > own[0].name]
-        if own or not (unusable or fingerprint == catalog.claim.fingerprint):
-            needless += await _needless_of(archive.history(fingerprint), own, unusable)
+    if kept:
+        for fingerprint in catalog.claim.histories:
+            own = [full for full in kept if full.fingerprint == fingerprint]
+            unusable = [full.name for full in catalog.unusable if full.fingerprint == fingerprint]
+            if (own or kept)[0].at_ms <= now_ms - kept_ms:
+                unusable = [name for name in unusable if own and name > own[0].name]
+            if own or not (unusable or fingerprint == catalog.claim.fingerprint):
+                needless += await _needless_of(archive.history(fingerprint), own, unusable)
     files = [file for group in needless for file in group.files]
     progress.begin("deleting files", len(files))
-    for group in () if is_dry_run else needless:
-        await side_by_side(group.files, partial(_delete, group, progress))
+    if not is_dry_run:
+        for group in needless:
+            await side_by_side(group.files, partial(_delete, group, progress))
     return Expiry([base.listed for base in gone], len(files), sum(f.size_bytes for f in files))
 
 

@@ -323,7 +323,9 @@ def _creation_times(
                 yield invocation, traits, group.entries[invocation].created_at_ms
         elif traits.stage is Stage.INVOKED:
             with_rows.add(traits)
-    for invocation in left if with_rows else ():
+    if not with_rows:
+        return
+    for invocation in left:
         row = view.store.get(INVOCATION + invocation)
         if row and (entry := index_entry_of(invocation, row)) and entry.traits in with_rows:
             yield invocation, entry.traits, entry.created_at_ms

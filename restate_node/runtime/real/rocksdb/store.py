@@ -166,8 +166,9 @@ class RocksBatch:
         for home in self._families.values():
             home.exhausted = None
             has_ranges |= bool(home.empty)
-        for empty, key, has_row in self._changes if has_ranges else ():
-            empty.note(key, has_row=has_row)
+        if has_ranges:
+            for empty, key, has_row in self._changes:
+                empty.note(key, has_row=has_row)
         for home in self._families.values():
             if home.deletions >= DELETIONS_PER_SWEEP:
                 with suppress(Exception):  # the write has succeeded, and readers report damage
@@ -493,8 +494,9 @@ class RocksStore:
             self._database, damaged_logs = self._open_with_log(options, memory)
             self._families = {name: self._family(b"", name) for name in options.families}
             self._mark = SyncedMark(self._path, self._database, self._write_options)
-            for log in () if self._mark.lost_writes else damaged_logs:
-                log.unlink()
+            if not self._mark.lost_writes:
+                for log in damaged_logs:
+                    log.unlink()
         else:
             tuned = rocksdb_options(options, memory)
             self._database = Rdict(str(self._path), tuned, {DEFAULT_COLUMN: tuned})

@@ -121,8 +121,9 @@ class Listener:
         with TLS.
         """
         self._close_sockets()
-        for opening in self._opening if self._tls is not None else ():
-            opening.cancel()
+        if self._tls is not None:
+            for opening in self._opening:
+                opening.cancel()
 
     def _close_sockets(self) -> None:
         if self._pause is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import platform
 import re
 import subprocess
@@ -10,12 +11,26 @@ from pathlib import Path
 
 import pytest
 
+from restate_node.node import process_setup
+from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.node.serving.port_security import PortSecurity
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.host.huge_pages import SETTINGS, are_allowed, blocks_of
+from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.options.node import NodeOptions
 
 MEBIBYTE_KB = 1024
 COLLAPSE = """
 import mmap, re
 from pathlib import Path
+from restate_node.node import process_setup
+from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.node.serving.port_security import PortSecurity
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.real.clock import RealClock
+from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.options.node import NodeOptions
 from restate_node.runtime.real.host.huge_pages import collapse
 
 def touched(mebibytes, step):
@@ -69,6 +84,24 @@ def test_the_settings_of_the_kernel_hold(
     (tmp_path / "enabled").write_text(f"{enabled}\n")
     (tmp_path / "hpage_pmd_size").write_text(f"{size_bytes}\n")
     assert are_allowed(tmp_path) is expected
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+async def test_the_option_decides(is_on: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: `huge-pages = false` moves nothing. Method: look whether a process begins to."""
+    begun, serving = [], asyncio.Event()
+
+    def keep(event: asyncio.Event):
+        begun.append(event)
+        return event.wait()
+
+    monkeypatch.setattr(process_setup, "keep_in_huge_pages", keep)
+    options, tasks, meters = NodeOptions(huge_pages=is_on), TaskCenter(), Meters()
+    live, security = LiveSettings(options, RealClock(), meters), PortSecurity(options)
+    process_setup.watch_process(tasks, meters, live, security, 1 << 40, serving).stop()
+    await asyncio.sleep(0)
+    await tasks.stop(timeout_s=30)
+    assert bool(begun) is is_on
 
 
 def are_given_on_request() -> bool:
