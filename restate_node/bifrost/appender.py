@@ -33,6 +33,7 @@ import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
 from restate_node.bifrost.loglet import AppendResult, Loglet
+from restate_node.runtime.ports import FrameLimits
 from restate_node.runtime.waiters import Waiters
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import LogId, SegmentIndex
@@ -55,6 +56,10 @@ BATCH_BYTES_MAX: Final = RECORD_BYTES_MAX + 64 * 1024
 """The appender rejects larger batches: their `Store` message would not fit into a frame."""
 BATCH_OVERHEAD_BYTES: Final = 400
 """Memory of a waiting batch, in addition to its body."""
+
+assert JOINED_BYTES_MAX <= BATCH_BYTES_MAX, "joined batches are not too large"
+assert FrameLimits().frame_bytes_max > BATCH_BYTES_MAX, "each batch fits into a frame"
+assert FULL_BYTES + BATCH_BYTES_MAX <= PENDING_BYTES_MAX, "any batch fits until it is full"
 
 
 class OpenSegment(msgspec.Struct, frozen=True):

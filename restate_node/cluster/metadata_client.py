@@ -89,6 +89,8 @@ Edit = Callable[["bytes | None"], "bytes | None"]
 """
 AsyncEdit = Callable[["bytes | None"], Awaitable["bytes | None"]]
 
+assert ATTEMPT_TIMEOUT_FIRST_S < REQUEST_TIMEOUT_S < UPDATE_TIMEOUT_S, "there is time for a retry"
+
 
 class MetadataClient:
     """Reads and writes, with any number of requests at once. All methods are safe to cancel, but a

@@ -42,6 +42,9 @@ STORE_WAIT_S: Final = 3.0
 """Shorter waits for a store say nothing about its disk: the write may be large, or a compaction
 behind."""
 
+assert SLOW_MS < HUNG_MS <= DELAY_MS_MAX, "a disk whose writes fail counts as hung and slow"
+assert PROBATION_S <= PROBATION_S_MAX, "a relapse does not shorten the probation"
+
 
 def hung_disks(reports: Mapping[PlainNodeId, DiskReport]) -> set[PlainNodeId]:
     """The nodes whose log servers would not confirm a write in time."""

@@ -27,6 +27,8 @@ LEAP_MS_MIN: Final = 15_000
 """A shorter pause beyond the upload interval is a change of the uploader."""
 STEPS_MAX: Final = 32
 
+assert TOLERANCE_MS < LEAP_MS_MIN, "clocks that agree make no leap"
+
 
 class Stamp(NamedTuple):
     """The times of a new increment."""

@@ -164,7 +164,9 @@ class AppendWave:
         self._graylist = graylist
         self._back_off_ms = back_off_ms
         self.waiting: set[PlainNodeId] = set()
+        """The log servers that got the group, and have not answered."""
         self.committed: set[PlainNodeId] = set()
+        """The log servers on which the group is durable, from all waves."""
         self.phase = WavePhase.NEW
         self.waves = 0
 

@@ -160,13 +160,20 @@ class LogletState:
         self.loglet = loglet
         self.sequencer = kept.sequencer
         self.sealed = kept.sealed
+        """The seal is durable."""
         self.trim_point = kept.trim_point
+        """The last offset that was trimmed."""
         self.known_global_tail = kept.known_global_tail
+        """All offsets below it are committed. The true global tail may be higher."""
         self.local_tail = LogletOffset(max(local_tail, kept.trim_point + 1))
+        """Follows the last record that is durable here."""
         self.staged_tail = self.local_tail
+        """Follows the last record that was accepted, durable or not."""
         self.unbroken_from = self.local_tail if unbroken_from is None else unbroken_from
+        """From here to the staged tail, no record is missing."""
         self.disabled = False
         self._seal_pending = False
+        """The seal is staged: it rejects the sequencer's stores, but is not promised yet."""
 
     @property
     def seal_pending(self) -> bool:

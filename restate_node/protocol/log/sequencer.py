@@ -144,10 +144,15 @@ class Sequencer(Generic[Token]):
         self._options = options
         self._next_offset = tail
         self._waiting: deque[_Waiting[Token]] = deque()
+        """Batches that have offsets, but no group yet."""
         self._groups: deque[StoreGroup[Token]] = deque()
+        """Groups that were sent and not released, in the order of their offsets."""
         self._committed: set[LogletOffset] = set()
+        """The first offsets of those groups that have a write quorum."""
         self._window_bytes = 0
+        """Of all waiting batches and groups."""
         self.known_global_tail = tail
+        """Follows the last released record."""
         self.phase = SequencerPhase.OPEN
 
     @property

@@ -76,9 +76,13 @@ class Leader:
         self._reads = ReadQueue()
         self._heartbeat_due = False
         self._heartbeat_elapsed = 0
+        """Ticks since the last regular heartbeat."""
         self._transfer_to: PlainNodeId | None = None
+        """The node that should take over. Meanwhile the leader accepts no proposals."""
         self._transfer_elapsed = 0
+        """Ticks since the transfer began. After an election timeout it is given up."""
         self._transfer_sent = False
+        """That node was asked to campaign since the last heartbeat."""
         # A node whose removal is not yet committed still gets entries, and so learns of its
         # removal.
         self._follow_members(state.log.members_at(state.log.committed))

@@ -49,15 +49,25 @@ class Progress:
         """A follower with an unknown log. The leader first tries entry `following`."""
         self.state = ProgressState.PROBE
         self.match = Index(0)
+        """The follower has confirmed that its log equals the leader's up to here."""
         self.next = following
+        """The first entry of the next append. In PROBE it is a guess, which refusals lower."""
         self.commit_sent = Index(0)
+        """The commit index in the last append. A higher one is a reason for another append."""
         self.read_round = 0
+        """The newest round of reads for which the follower has confirmed this leader."""
         self.recently_active = True
+        """It has answered since the leader last counted its quorum. A snapshot requires that."""
         self.probe_sent = False
+        """In PROBE: an append is unanswered, so no other is sent until an answer or a heartbeat."""
         self.nudged = False
+        """It is behind, so it gets an append even without news: that reveals a lost one."""
         self.snapshot_index = Index(0)
+        """In SNAPSHOT: the last entry that the snapshot covers."""
         self.snapshot_age_ticks = 0
+        """In SNAPSHOT: the time since it was sent. After an election timeout it counts as lost."""
         self._in_flight: deque[Index] = deque()
+        """In REPLICATE: the last entry of each unanswered append, oldest first."""
 
     def may_send(self, in_flight_max: int) -> bool:
         """Whether the leader may send one more append."""

@@ -32,9 +32,13 @@ class ReadQueue:
 
     def __init__(self) -> None:
         self.number = 0
+        """Of the newest round. Heartbeats carry it, and their replies return it."""
         self.count = 0
+        """The reads that are not confirmed yet, with or without a round."""
         self._waiting: list[bytes] = []
+        """Reads for the next round: one that began before they came proves nothing for them."""
         self._asked: deque[_Round] = deque()
+        """Rounds that wait for a quorum, oldest first."""
 
     @property
     def is_waiting(self) -> bool:

@@ -53,9 +53,13 @@ class RaftState:
         self.role = RaftRole.FOLLOWER
         self.term = hard_state.term
         self.voted_for = hard_state.voted_for
+        """In this term. It MUST be durable before the vote leaves."""
         self.leader: PlainNodeId | None = None
+        """Of this term, if it is known."""
         self.outbox: list[RaftMessage] = []
+        """Messages that the driver has not taken yet."""
         self.reads: list[ReadState] = []
+        """Confirmed reads that the driver has not taken yet."""
         self.story: deque[tuple[object, ...]] = deque(maxlen=options.story_events_max)
         self.reset_election_timer()
 

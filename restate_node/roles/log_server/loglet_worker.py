@@ -43,7 +43,7 @@ from restate_node.roles.log_server.log_store import (
     run_row,
 )
 from restate_node.roles.log_server.writer import OnDurable, Writer
-from restate_node.runtime.ports import StoreError
+from restate_node.runtime.ports import FrameLimits, StoreError
 from restate_node.types.ids import GenerationalNodeId, loglet_text
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.log.records import RecordBatch, cut
@@ -79,6 +79,8 @@ CHECKED_BYTES_MAX: Final = 2 * 1024 * 1024
 
 
 Waited = TypeVar("Waited", LogletOffset, Status)
+
+assert FrameLimits().frame_bytes_max > READ_BYTES_MAX, "an answer fits into a frame"
 
 
 class _TailWaiter(msgspec.Struct, frozen=True):

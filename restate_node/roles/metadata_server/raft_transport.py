@@ -33,6 +33,7 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
+from restate_node.runtime.ports import FrameLimits
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
@@ -66,6 +67,8 @@ LeftBehind = Callable[[int], None]
 """Called with the time at which another member recovered the group."""
 IsCurrent = Callable[[int], bool]
 """Whether this storage has seen that generation of its node, and all that were named before."""
+
+assert FrameLimits().frame_bytes_max > FRAGMENT_BYTES, "a fragment fits into a frame"
 
 
 @dataclass(slots=True)

@@ -30,6 +30,8 @@ REFERENCE_BYTES: Final = 24
 
 Reference = NewType("Reference", bytes)
 
+assert len(MARK) < REFERENCE_BYTES < PIECE_BYTES <= INLINE_BYTES_MAX, "a reference saves space"
+
 
 class LargeValue(NamedTuple):
     """A value that a partition has in pieces."""

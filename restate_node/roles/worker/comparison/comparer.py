@@ -56,6 +56,8 @@ ADVICE: Final = (
     "partitions verify`"
 )
 
+assert REACH_S_MAX + ANSWER_S_MAX < REQUEST_TIMEOUT_S, "a replica answers before the timeout"
+
 
 class Comparer:
     """The comparisons of one partition, while this node leads it."""

@@ -20,7 +20,7 @@ import structlog
 
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.store_sources import sources
-from restate_node.roles.worker.snapshots.exports import DiskDirectory
+from restate_node.roles.worker.snapshots.exports import IDLE_S_MAX, DiskDirectory
 from restate_node.roles.worker.snapshots.transfer import ContentDigest
 from restate_node.runtime.ports import Disk, Write
 from restate_node.types.ids import PartitionId, PlainNodeId, plain_text
@@ -46,6 +46,8 @@ logger = structlog.get_logger(__name__)
 STATUS_TIMEOUT_S: Final = 1.0
 OPEN_TIMEOUT_S: Final = 30.0
 PIECE_TIMEOUT_S: Final = 10.0
+
+assert PIECE_TIMEOUT_S < IDLE_S_MAX, "the sender keeps its copy while a request is on its way"
 
 
 class PeerStores:
