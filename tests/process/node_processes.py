@@ -27,13 +27,16 @@ from typing import Any, Final, TypeVar
 
 from tests.ports import HOST, free_ports
 from tests.process.endpoint import counter_endpoint
+from tests.process.forked_ctl import run_forked
 
 T = TypeVar("T")
 
 READY_WITHIN_S: Final = 60.0
 """Seconds on an idle machine of two cores; tests also run on busy ones."""
 STOPPED_WITHIN_S: Final = 5.0
-COMMAND_WITHIN_S: Final = 60.0
+COMMAND_WITHIN_S: Final = 60
+COMMAND_PAUSE_S: Final = 0.3
+"""As long as a start of restatectl takes: a loop of commands leaves the processor to the nodes."""
 LOOK_AGAIN_S: Final = 0.05
 LAST_LINES: Final = 15
 PROGRAMS: Final = Path(sys.executable).parent
@@ -187,7 +190,7 @@ class NodeProcess:
 
     def ctl(self, *arguments: str) -> Outcome:
         """Our restatectl against this node."""
-        return run(["restatectl", "--yes", "--address", self.address, *arguments])
+        return ctl(["--yes", "--address", self.address, *arguments])
 
     def ctl_json(self, *arguments: str) -> Any:
         """Run a command with `--json` and parse its output. The command must succeed."""
@@ -235,6 +238,16 @@ def run(
         timeout=COMMAND_WITHIN_S,
     )
     return Outcome(done.returncode, done.stdout, done.stderr, monotonic() - begun)
+
+
+def ctl(
+    arguments: Sequence[str], variables: Mapping[str, str] | None = None, answers: str = ""
+) -> Outcome:
+    """Like `run` for restatectl, with less processor time. `run` also tests its start and exit."""
+    Event().wait(COMMAND_PAUSE_S)
+    begun = monotonic()
+    ended = run_forked(list(map(str, arguments)), variables or {}, answers, COMMAND_WITHIN_S)
+    return Outcome(*ended, monotonic() - begun)
 
 
 def http(url: str, body: bytes | None = None, timeout_s: float = 10.0) -> tuple[int, bytes]:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.process.node_processes import NodeProcess, Outcome, end, eventually, run
+from tests.process.node_processes import NodeProcess, Outcome, ctl, end, eventually
 from tests.promises.page_tables import table
 
 NODES = "NODE  GEN  NAME  ADDRESS  ROLES"
@@ -120,7 +120,7 @@ class OperatedCluster:
         assert words[0] == "restatectl", line
         addresses = ",".join(node.address for node in self.alive())
         variables = {"RESTATECTL_ADDRESS": addresses, "CI": "", "NO_COLOR": "1"}
-        return run(words, variables=variables, answers=answers)
+        return ctl(words[1:], variables, answers)
 
     def shown(self, line: str, answers: str = "") -> str:
         """Run a command that must succeed, and return its output."""
