@@ -1,14 +1,19 @@
-"""Makes all tests independent of the shell that starts them."""
+"""Makes all tests independent of the shell that starts them, and of the machine's load."""
 
 from __future__ import annotations
 
 import signal
+
+from hypothesis import HealthCheck, settings
 
 from tests.process.node_processes import clean_environment
 
 
 def pytest_configure() -> None:
     clean_environment()
+    patient = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
+    settings.register_profile("patient", settings.default, **patient)
+    settings.load_profile("patient")
     # A shell ignores SIGINT for a job in the background, and children would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -139,6 +139,7 @@ def three_nodes(directory: Path, service: SnapshotOptions) -> list[NodeProcess]:
     return [replace(node, keys=keys) for node in made]
 
 
+@pytest.mark.slow
 def test_three_nodes_are_lost_under_load(
     tmp_path: Path, nodes: list[NodeProcess], service: SnapshotOptions
 ) -> None:

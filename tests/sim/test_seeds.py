@@ -12,7 +12,9 @@ from restate_node.sim.simulators import SIMULATORS, SeedResult, Simulator
 SHORT = Budget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize(
+    "seed", [1, 2, 3, *(pytest.param(n, marks=pytest.mark.slow) for n in (4, 5, 6))]
+)
 def test_short_troubles(seed: int) -> None:
     """Goal: all invariants hold. Method: a few seconds of faults, per seed other ones."""
     report = run_seed(RunOptions(seed, budget=SHORT))

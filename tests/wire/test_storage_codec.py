@@ -72,7 +72,6 @@ VALUES = st.recursive(
 )
 
 
-@settings(deadline=None)
 @given(VALUES)
 def test_reads_what_another_encoder_writes(value: Any) -> None:
     """Goal: the reader agrees with an independent encoder. Method: any nested value."""
@@ -134,7 +133,7 @@ def test_bad_frames_are_refused(data: bytes) -> None:
             decode(data)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(st.binary(max_size=200), st.sampled_from([b"", b"\x02", b"\x05"]), st.booleans())
 def test_random_bytes_raise_codec_error_only(body: bytes, codec: bytes, sized: bool) -> None:
     """Goal: hostile bytes cannot break a node.
@@ -149,7 +148,7 @@ def test_random_bytes_raise_codec_error_only(body: bytes, codec: bytes, sized: b
             continue
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=400)
 @given(st.data())
 def test_mutated_objects_raise_codec_error_only(data: st.DataObject) -> None:
     """Goal: damage never surfaces as another exception.

@@ -499,7 +499,7 @@ EVENTS = st.lists(
 )
 
 
-@settings(deadline=None, max_examples=60, derandomize=True)
+@settings(max_examples=60, derandomize=True)
 @given(
     size=st.integers(1, 6),
     partitions=st.integers(1, 12),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from restate_node.protocol.log.chain import (
@@ -146,7 +146,6 @@ def edit_chain_of(edit: Edit) -> Chain:
     return outcome.chain
 
 
-@settings(deadline=None)
 @given(
     st.lists(
         st.tuples(

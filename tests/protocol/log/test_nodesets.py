@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from restate_node.protocol.log.nodesets import (
@@ -143,7 +143,6 @@ def test_zones_give_equal_shares(
     assert Counter(by_zone.values()) == sizes
 
 
-@settings(deadline=None)
 @given(
     st.lists(st.sampled_from(["a.1", "a.2", "b.1", "b.2", ""]), min_size=1, max_size=10),
     st.sampled_from(

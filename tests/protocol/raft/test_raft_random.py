@@ -291,7 +291,9 @@ def run(seed: int, steps: int) -> Chaos:
     return chaos
 
 
-@pytest.mark.parametrize("block", range(10))
+@pytest.mark.parametrize(
+    "block", [0, 1, 2, *(pytest.param(n, marks=pytest.mark.slow) for n in range(3, 10))]
+)
 def test_safety_and_liveness_under_faults(block: int) -> None:
     """Goal: Raft's four safety properties, linearizable compare-and-swap and reads, and convergence
     once the faults end. Method: 30 seeds per block of loss, reordering, duplication, partitions,

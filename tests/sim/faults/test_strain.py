@@ -27,6 +27,7 @@ def test_leaders_stay_while_all_nodes_live() -> None:
     assert report.is_green, failure_text(report)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", ("future-is-false", "slow-is-dead"))
 def test_moves_without_a_cause_are_found(mutant: str) -> None:
     """Goal: the checker has teeth. Method: nodes that take each other for dead."""

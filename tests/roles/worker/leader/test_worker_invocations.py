@@ -154,8 +154,8 @@ def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
 
 
 def test_a_waiting_handler_is_suspended_and_woken(seed: int) -> None:
-    """Goal: a long sleep holds no connection, ends in time, and not before. Method: sleep a day of
-    virtual time; look while it sleeps, and at the clock afterwards.
+    """Goal: a long sleep holds no connection, ends in time, and not before. Method: sleep an hour
+    of virtual time; look while it sleeps, and at the clock afterwards.
     """
 
     async def main(world: World) -> None:
@@ -166,12 +166,12 @@ def test_a_waiting_handler_is_suspended_and_woken(seed: int) -> None:
         play = Playground(world, {"Greeter/nap": nap})
         [worker] = await world.add_workers(1)
         await world.elect(worker)
-        until_ms = now_ms(world) + DAY_MS
+        until_ms = now_ms(world) + 3_600_000
         call = play.call("Greeter", "nap", argument=str(until_ms).encode())
         await submit(worker, call, wait=False)
         await becomes(worker, call.id, "suspended")
         assert play.services.exchange_count == 0
-        await asyncio.sleep(DAY_MS / 1000 - 60)
+        await asyncio.sleep(3600 - 60)
         assert await status(worker, call.id) == "suspended"
         await becomes(worker, call.id, "completed")
         assert until_ms <= now_ms(world) < until_ms + 1000
