@@ -1,6 +1,7 @@
 # Everything happens in .venv, made on first use (make PYTHON=python3.12 chooses its interpreter).
 # Installing again happens only when pyproject.toml or constraints.txt has changed. It compiles, too:
-# where Python may not write what it compiles (PYTHONDONTWRITEBYTECODE), each start would do that again.
+# where Python may not write what it compiles, each start would do that again. Below make, it may.
+unexport PYTHONDONTWRITEBYTECODE
 
 # By default, the first supported Python that was built with PGO: it is faster. Otherwise python3.
 IS_FAST := import ensurepip, sys, restate_node; \
@@ -13,11 +14,13 @@ BASE_DIR ?= cluster-data
 SEEDS ?= 50
 MINUTES ?= 5
 N ?= 1
+WORKERS ?= 2
 ARGS ?=
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
+UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-simulator test-slow sim chaos bench protos config screenshots clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long sim chaos bench protos config screenshots clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -33,30 +36,37 @@ node: $(VENV)/installed ## one of these three again, after it was killed: make n
 
 test: lint ## everything that must hold: lint, types, layers, tests
 ifeq ($(ARGS),)
-	@$(MAKE) --no-print-directory -j2 test-processes test-units types test-simulator
+	@$(MAKE) --no-print-directory -j4 test-processes test-units test-pure types NICE=nice
 else
 	@$(MAKE) --no-print-directory types
-	$(BIN)/pytest $(ARGS)
+	$(PYTEST) $(ARGS)
 endif
 
-# Tests of real processes often wait, so the others run beside them. Those print when they are done.
-quietly = said=$$($(BIN)/pytest $(1) 2>&1); code=$$?; echo "$$said"; exit $$code
+# A test that hangs prints its stack, and ends its run.
+PYTEST := $(BIN)/pytest -o faulthandler_timeout=300
 
-# This names their files, because pytest needs 15 seconds to collect all tests.
+# Tests of real processes often wait, so the others run beside them. Those print when they are done.
+quietly = said=$$($(1) 2>&1); code=$$?; echo "$$said"; exit $$code
+
+# This names their files, because each worker would need seconds to collect all tests.
 test-processes:
-	@$(BIN)/pytest -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
+	@$(PYTEST) -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0 \
+	    -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
+
+# These have no deadlines in real time, so they take only the processor time that the others leave.
+PURE := tests/protocol tests/sim tests/tidy tests/types tests/wire
+
+test-pure:
+	@$(call quietly,$(NICE) $(PYTEST) -m 'not process and not slow' $(PURE))
 
 test-units:
-	@$(call quietly,-m 'not process and not slow' --ignore=tests/sim)
-
-test-simulator:
-	@$(call quietly,tests/sim)
+	@$(call quietly,$(PYTEST) -m 'not process and not slow' $(PURE:%=--ignore=%))
 
 check: $(VENV)/installed-dev ## in under a minute: style, layers, types of changed files, tests of types, bytes and decisions
 	@$(MAKE) --no-print-directory -j2 check-decisions check-rules
 
 check-decisions:
-	@$(call quietly,tests/types tests/wire tests/protocol)
+	@$(call quietly,$(PYTEST) tests/types tests/wire tests/protocol)
 
 # The changes since the last push, or else since the last commit.
 CHANGED = $(wildcard $(shell { git diff --name-only @{upstream} || git diff --name-only HEAD; \
@@ -64,10 +74,13 @@ CHANGED = $(wildcard $(shell { git diff --name-only @{upstream} || git diff --na
 
 check-rules: style
 	$(if $(CHANGED),$(BIN)/pyright $(CHANGED))
-	@$(call quietly,tests/tidy)
+	@$(call quietly,$(PYTEST) tests/tidy)
 
 test-slow: $(VENV)/installed-dev ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
+
+test-long: $(VENV)/installed-dev ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
+	@exec $(BIN)/python -m tests.long_run --seeds $(SEEDS) --minutes $(MINUTES) $(ARGS)
 
 sim: $(VENV)/installed-dev ## all four simulators, two seeds at a time: make sim SEEDS=200
 	$(BIN)/python -m restate_node.sim all --seeds 1-$(SEEDS) $(ARGS)
@@ -90,8 +103,8 @@ OF_PLATFORM = $$(grep -rlE --include='*.py' \
     '^ *(import|from) (os|time|socket|signal|select|resource|fcntl|mmap|errno|termios)\b' restate_node)
 
 types: $(VENV)/installed-dev ## pyright, strict; for macOS too
-	$(BIN)/pyright
-	$(BIN)/pyright --pythonplatform Darwin $(OF_PLATFORM)
+	$(NICE) $(BIN)/pyright
+	$(NICE) $(BIN)/pyright --pythonplatform Darwin $(OF_PLATFORM)
 
 protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 	$(BIN)/python protos/generate.py
@@ -127,7 +140,9 @@ $(VENV)/installed: pyproject.toml constraints.txt | $(VENV)/created
 	@$(BIN)/python -m compileall -q restate_node
 	@touch $@
 
+# uv is several times as fast, but it does not read the settings of pip, such as a mirror.
 $(VENV)/installed-dev: pyproject.toml constraints.txt | $(VENV)/created
-	$(PIP_INSTALL) --editable '.[dev]'
+	$(PIP_INSTALL) uv
+	$(UV_INSTALL) --editable '.[dev]' || $(PIP_INSTALL) --editable '.[dev]'
 	@$(BIN)/python -m compileall -q restate_node
 	@touch $@ $(VENV)/installed
