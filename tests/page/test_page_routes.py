@@ -44,7 +44,7 @@ def test_files(node: NodeProcess) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("path", ["/ui/api/cluster", "/ui/api/activity", SEND])
+@pytest.mark.parametrize("path", ["/ui/api/cluster", "/ui/api/activity", "/ui/api/why", SEND])
 def test_foreign_pages_are_refused(node: NodeProcess, path: str) -> None:
     """Goal: another site can neither read nor call, also with its name pointed at the node."""
     assert ask(node, path, "x", origin="http://other.test")[0] == 403
@@ -70,7 +70,7 @@ def test_options(tmp_path: Path) -> None:
         assert about["read_only"] and about["may"] == []
         changes = (SEND, "/deployments", "/schedules", "/limits/rules/bulk-delete")
         preview = "/internal/services/None/serdes/decode/run/input"
-        reads = {"/query": 400, "/ui/api/next-runs": 422, preview: 404}
+        reads = {"/query": 400, "/ui/api/next-runs": 422, "/ui/api/why": 400, preview: 404}
         for path, status in (dict.fromkeys(changes, 403) | reads).items():
             assert ask(node, path, {}, origin=node.admin)[0] == status
         assert ask(node, "/deployments", {})[0] == 422

@@ -10,6 +10,7 @@ from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.page.activity import Activity
@@ -76,6 +77,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             cluster=admin.sources,
             facts=node.doctor.recent,
             activity=Activity(_query_engine(node), node.clock),
+            reasons=InvocationReasons(node.parts.calls, node.cache.schema),
             clock=node.clock,
             gates=node.live.gates,
             ingress=ingress_api(node, node.live.gates.page_calls),

@@ -3,7 +3,7 @@
     journal ─▶ the commands without a result ─┬▶ waits
     the future that the SDK has reported ─────┘  not all SDKs report one: then all such commands
 
-`roles.admin.grpc.invocation_reasons` reads the rows. The page decides the same in `status.js`.
+`roles.admin.grpc.invocation_reasons` reads the rows.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@
     GET  /ui/…                   page.files
     POST /ui/api/cluster         page.cluster_map, page.peers, and the diagnosis
     POST /ui/api/activity        page.activity
+    POST /ui/api/why?id=…        what an invocation waits for: grpc.invocation_reasons
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
     POST /ui/api/next-runs       when a schedule would run
     POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
@@ -26,6 +27,7 @@ from urllib.parse import quote, urlencode
 from zoneinfo import ZoneInfo
 
 import msgspec
+from google.protobuf.json_format import MessageToDict
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
@@ -36,6 +38,7 @@ from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.tables import StateEntry, StateOwner
 from restate_node.protocol.schedules.definition import next_runs
 from restate_node.protocol.schedules.timetable import InvalidSchedule
+from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.cluster_map import cluster_map
 from restate_node.roles.admin.page.files import file_response
@@ -52,10 +55,12 @@ from restate_node.runtime.ports import Clock
 from restate_node.types.access import AccessRole
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.execution.schedule_documents import NewSchedule
+from restate_node.types.messages.grpc_status import GrpcError, StatusCode
+from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 
 _ONLY_READS: Final = re.compile(
     r"(/v\d)?/(query|internal/services/[^/]+/serdes/.+)"
-    r"|/ui/api/(cluster|activity|next-runs|login|logout)"
+    r"|/ui/api/(cluster|activity|why|next-runs|login|logout)"
 )
 _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
 """The roles that controls of the page need."""
@@ -75,6 +80,7 @@ class PageSources:
     cluster: ClusterSources
     facts: Callable[[], Awaitable[ClusterFacts]]
     activity: Activity
+    reasons: InvocationReasons
     clock: Clock
     gates: Gates
     ingress: AsgiApplication
@@ -97,6 +103,7 @@ class PageApplication:
         self.paths = [
             AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
             AdminPath("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
+            AdminPath("POST", "/ui/api/why", self._why, "Explain an invocation", role=read),
             AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
             AdminPath("POST", "/ui/api/next-runs", self._next_runs, "Times of runs", role=read),
             AdminPath("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),
@@ -169,6 +176,15 @@ class PageApplication:
             return json_response(200, await self._sources.activity.summary())
         except QueryError as error:
             raise RequestRefused(503, str(error)) from None
+
+    async def _why(self, request: Request) -> Response:
+        asked = ExplainInvocationRequest(id=request.query_params.get("id"))
+        try:
+            found = await self._sources.reasons.explain_invocation(asked)
+        except GrpcError as error:
+            status = 400 if error.code is StatusCode.INVALID_ARGUMENT else 503
+            raise RequestRefused(status, error.message) from None
+        return json_response(200, MessageToDict(found, preserving_proto_field_name=True))
 
     async def _next_runs(self, request: Request) -> Response:
         """A mistake is an answer here, because the page asks while the user types."""

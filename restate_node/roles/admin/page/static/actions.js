@@ -5,8 +5,8 @@ import { all, query, request, sql } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count, number } from "./format.js";
-import { deploymentOf, may, newerDeployment, serviceNamed } from "./session.js";
-import { invocationLink, statusBadge } from "./status.js";
+import { deploymentOf, may, serviceNamed } from "./session.js";
+import { invocationLink, readReasons, statusBadge } from "./status.js";
 import { button, checkbox, notice, select, snippet, toast } from "./widgets.js";
 
 const REACHED_MAX = 100;
@@ -127,21 +127,24 @@ export const restartButton = (invocation, step) =>
 
 function confirm(action, invocation, step) {
   const pinned = invocation.pinned_deployment_id;
-  const latest = newerDeployment(invocation);
   const next = pinned ?? serviceNamed(invocation.target_service_name)?.deployment_id;
-  const isOutdated = action.path === "resume" && latest;
-  const parameters = { from: step && step.index - 1, deployment: isOutdated ? "keep" : null };
+  const resumes = action.path === "resume";
+  const parameters = { from: step && step.index - 1 };
   openDialog({
     title: `${action.verb}: ${invocation.target}`,
     verb: action.verb === "Cancel" ? "Cancel invocation" : action.verb,
     isDangerous: action.isDangerous,
-    preview: () => action.reachesCalls && openCalls(invocation.id),
-    render: (calls) => [
+    async preview() {
+      const latest = resumes && (await readReasons(invocation.id)).chain[0]?.newer_deployment;
+      if (latest) parameters.deployment = "keep";
+      return { latest, calls: action.reachesCalls && (await openCalls(invocation.id)) };
+    },
+    render: ({ calls, latest }) => [
       effectOf(action, step),
       calls && reach(calls),
-      isOutdated
+      latest
         ? deploymentChoice(parameters, pinned, latest)
-        : action.path === "resume" && next && h("p", `It runs at ${place(next)}`),
+        : resumes && next && h("p", `It runs at ${place(next)}`),
     ],
     async act() {
       const answer = await perform(action, invocation, parameters);

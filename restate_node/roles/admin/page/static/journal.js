@@ -9,7 +9,7 @@ const EVENTS_MAX = 50;
 const CALLEES_MAX = 100;
 const PAYLOAD_BYTES_MAX = 256 * 1024;
 const START_BYTES_MAX = 128;
-export const CANCEL_SIGNAL = 1;
+const CANCEL_SIGNAL = 1;
 
 const VERBS = {
   OneWayCall: "send",
@@ -20,14 +20,6 @@ const VERBS = {
   SetState: "set",
   ClearState: "clear",
 };
-
-/** The row of an invocation. While it waits in a queue of its scope, `waits_for` says why. */
-export async function readInvocation(id) {
-  const [row] = await query(sql`select * from sys_invocation where id = ${id}`);
-  if (!row?.scope || !["pending", "ready"].includes(row.status)) return row;
-  const [entry] = await query(sql`select waits_for from sys_vqueues where entry_id = ${id}`);
-  return { ...row, ...entry };
-}
 
 /** The invocation that holds the key of a virtual object, if any. */
 export async function readHolder({ service, key, scope }) {
@@ -44,7 +36,7 @@ export async function readHolder({ service, key, scope }) {
 export async function readCallees(steps) {
   const ids = steps.filter((step) => step.isOpen && step.callee).map((step) => step.callee);
   if (!ids.length) return new Map();
-  const rows = await query(sql`select id, status, left(last_failure, 600) as last_failure
+  const rows = await query(sql`select id, status, left(last_failure, 600) as failure
     from sys_invocation where id in ${ids.slice(0, CALLEES_MAX)} order by id`);
   return new Map(rows.map((row) => [row.id, row]));
 }
@@ -57,7 +49,7 @@ export const objectOf = (invocation) => ({
 
 /** Returns {invocation, input, steps, events, first}, or null. Reuses `known` if nothing is new. */
 export async function readHistory(id, known, entriesMax = ENTRIES_MAX) {
-  const invocation = await readInvocation(id);
+  const [invocation] = await query(sql`select * from sys_invocation where id = ${id}`);
   if (!invocation) return null;
   const first = Math.max(0, invocation.journal_size - entriesMax);
   const isSame = JSON.stringify(known?.invocation) === JSON.stringify(invocation);
@@ -138,7 +130,6 @@ function commandOf(command = { Malformed: {} }, entry) {
     subject: entry.invoked_target ?? fields.key ?? entry.name,
     name: entry.name,
     callee: entry.invoked_id,
-    wakesAt: fields.wake_up_time,
     completion,
     isOpen: completion !== undefined,
     hasFailed: fields.result === "Failure",
@@ -148,7 +139,6 @@ function commandOf(command = { Malformed: {} }, entry) {
 const signalOf = ({ id, result }) => ({
   verb: "signal",
   subject: id.SignalName ?? (id.SignalIndex === CANCEL_SIGNAL ? "cancel" : "awakeable"),
-  isCancel: id.SignalIndex === CANCEL_SIGNAL,
   hasFailed: result === "Failure",
 });
 

@@ -19,12 +19,6 @@ export const mayCall = (service) =>
 export const serviceNamed = (name) => session.services.find((service) => service.name === name);
 export const deploymentOf = (id) => session.deployments.find((known) => known.id === id);
 
-/** The newest deployment of its service, if the invocation is pinned to another one. */
-export function newerDeployment({ target_service_name, pinned_deployment_id: pinned }) {
-  const latest = serviceNamed(target_service_name)?.deployment_id;
-  return pinned && latest !== pinned ? latest : null;
-}
-
 /** Reads the services only when they have changed, because there may be thousands. */
 export async function loadSession() {
   const signal = AbortSignal.timeout(SILENT_AFTER_MS);

@@ -1,13 +1,11 @@
-// The status of an invocation as a word, and the reason for it as a sentence.
+// The status of an invocation as a word, and the node's reason for it as a sentence.
 
-import { to, toInvocation } from "./address.js";
+import { search, to, toInvocation } from "./address.js";
+import { request } from "./api.js";
 import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
-import { CANCEL_SIGNAL, objectOf, readCallees, readHistory, readHolder } from "./journal.js";
-import { newerDeployment } from "./session.js";
 import { badge, link, moment, notice } from "./widgets.js";
 
-const CHAIN_MAX = 4;
 const STATUSES = {
   scheduled: ["quiet", "Scheduled"],
   pending: ["quiet", "Queued"],
@@ -16,8 +14,8 @@ const STATUSES = {
   suspended: ["quiet", "Suspended"],
   "backing-off": ["warn", "Retrying"],
   paused: ["bad", "Paused"],
-  success: ["good", "Succeeded"],
-  failure: ["bad", "Failed"],
+  succeeded: ["good", "Succeeded"],
+  failed: ["bad", "Failed"],
   killed: ["quiet", "Killed"],
   cancelled: ["quiet", "Cancelled"],
 };
@@ -27,9 +25,9 @@ export const STOPPED = ["killed", "canceled", "cancelled", "Canceled", "Cancelle
   (message) => `[409] ${message}`,
 );
 
-export function stateOf({ completion_failure, completion_result, status }) {
-  if (!STOPPED.includes(completion_failure)) return completion_result ?? status;
-  return completion_failure === STOPPED[0] ? "killed" : "cancelled";
+function stateOf({ completion_failure: failure, completion_result: result, status }) {
+  if (STOPPED.includes(failure)) return failure === STOPPED[0] ? "killed" : "cancelled";
+  return { success: "succeeded", failure: "failed" }[result] ?? status;
 }
 
 /** The failure of an invocation, or of its last attempt. */
@@ -43,155 +41,106 @@ const statusOf = (invocation) => STATUSES[stateOf(invocation)] ?? ["quiet", invo
 export const statusBadge = (invocation) => badge(...statusOf(invocation));
 export const invocationLink = ({ id, target }) => link(toInvocation(id), target);
 
-/** Follows what an invocation waits for, to the cause. Returns the history of each on the way. */
-export async function readChain(history, known = []) {
-  const chain = [history];
-  while (chain.length < CHAIN_MAX && !isDeadlock(chain)) {
-    const id = await blockerOf(chain.at(-1));
-    const next = id && (await readHistory(id, known[chain.length]));
-    if (!next) break;
-    chain.push(next);
-  }
-  return chain;
-}
-
-const isDeadlock = (chain) =>
-  new Set(chain.map(({ invocation }) => invocation.id)).size < chain.length;
-
-async function blockerOf(history) {
-  const { invocation } = history;
-  if (invocation.status === "pending" && invocation.target_service_ty === "virtual_object") {
-    const waitsForKey = invocation.waits_for?.startsWith("object") ?? true;
-    const holder = waitsForKey && (await readHolder(objectOf(invocation)));
-    return holder?.id !== invocation.id && holder?.id; // It may have got the key meanwhile.
-  }
-  if (!["running", "suspended"].includes(invocation.status)) return null;
-  const { steps } = awaited(history);
-  const callees = steps.length > 1 ? [...(await readCallees(steps)).values()] : [];
-  const failing = callees.find(({ status, last_failure }) => last_failure || status === "paused");
-  return failing?.id ?? steps[0]?.callee;
-}
-
-/** The open steps and the signals that the handler waits for. Not all SDKs tell which. */
-function awaited({ invocation, steps }) {
-  const json = invocation.suspended_waiting_future_json ?? invocation.last_awaiting_on_future_json;
-  const leaves = (future) => future.Single ?? Object.values(future).flat().flatMap(leaves);
-  const ids = json ? [leaves(JSON.parse(json))].flat() : [];
-  const isAwaited = (step) => !json || ids.some((id) => id.CompletionId === step.completion);
-  return {
-    steps: steps.filter((step) => step.isOpen && isAwaited(step)),
-    signals: ids.filter((id) => id.SignalName || id.SignalIndex > CANCEL_SIGNAL),
-  };
-}
+/** The node's `ExplainInvocationResponse`. Its chain is empty for an unknown invocation. */
+export const readReasons = async (id) => ({
+  chain: [],
+  ...(await request("POST", `ui/api/why${search({ id })}`)),
+});
 
 /** "This invocation waits for the key a, held by X, which has failed 3 times: …" */
-export function explanation(chain) {
-  const isStuck = isDeadlock(chain);
-  const clauses = (isStuck ? chain.slice(0, -1) : chain).map((history, at) => [
+export function explanation({ chain, is_deadlock }) {
+  const blockerOf = ({ blocker: id }) => chain.find((one) => one.id === id) ?? { id, target: id };
+  const clauses = chain.map((one, at) => [
     at ? ", which " : "This invocation ",
-    clause(history, chain[at + 1]?.invocation),
+    clause(one, blockerOf(one)),
   ]);
   return notice(
-    isStuck ? "bad" : statusOf(chain.at(-1).invocation)[0],
+    is_deadlock ? "bad" : (STATUSES[chain.at(-1).status]?.[0] ?? "quiet"),
     h("p.why", clauses, "."),
-    h("p", isStuck ? "These invocations wait for each other: cancel one." : advice(chain[0])),
+    h("p", is_deadlock ? "These invocations wait for each other: cancel one." : advice(chain[0])),
   );
 }
 
-function advice({ invocation, steps }) {
-  const { status, last_failure } = invocation;
-  if (status !== "completed" && steps.some((step) => step.isCancel))
+function advice({ status, failure, is_cancelled, newer_deployment }) {
+  if (is_cancelled)
     return "It was cancelled, but its handler has not ended yet. Kill ends it at once.";
   if (!["paused", "backing-off"].includes(status)) return null;
-  if (newerDeployment(invocation))
+  if (newer_deployment)
     return "It does not use the newer deployment until you retry or resume it there.";
   const next = status === "paused" ? "Then resume." : "The next attempt then continues there.";
-  return last_failure && `Fix the cause, and run the service at the same address. ${next}`;
+  return failure && `Fix the cause, and run the service at the same address. ${next}`;
 }
 
-/** Nothing for a caller without a token: its address is among the details. */
-function byWhom({ operations_json }, verb) {
-  const by = JSON.parse(operations_json ?? "[]").findLast((one) => one.operation === verb)?.by;
-  return by && !by.startsWith("anonymous@") ? ` by ${by}` : "";
-}
+/** Names the operator, except for a caller without a token, whose address is among the details. */
+const byWhom = ({ operation, operator }, verb) =>
+  operation === verb && !operator.startsWith("anonymous@") ? ` by ${operator}` : "";
 
-function clause(history, blocker) {
-  const { invocation } = history;
-  const { last_failure, last_failure_related_command_name: step } = invocation;
-  const error = [step && [" in the step ", h("strong", step)], ": ", quote(last_failure)];
-  switch (stateOf(invocation)) {
+/** Integers of 64 bits arrive as strings. */
+function clause(one, blocker) {
+  const { failure, failed_step: step } = one;
+  const error = [step && [" in the step ", h("strong", step)], ": ", quote(failure)];
+  switch (one.status) {
     case "scheduled":
-      return ["starts ", moment(invocation.scheduled_start_at)];
+      return ["starts ", moment(Number(one.starts_at_ms))];
     case "pending":
-      return blocker ? keyClause(blocker) : (limitClause(invocation) ?? "waits in its queue");
     case "ready":
-      return limitClause(invocation) ?? "waits until its node has room for another attempt";
+      return one.held_key === undefined
+        ? queueClause(one)
+        : ["waits for the key ", h("strong", one.held_key), ", held by ", invocationLink(blocker)];
     case "backing-off":
       return [
-        `has failed ${times(invocation.last_failure_count ?? invocation.retry_count)}`,
+        `has failed ${times(Number(one.failures_in_step ?? one.attempts))}`,
         error,
         ". The next attempt is due ",
-        moment(invocation.next_retry_at),
+        moment(Number(one.next_attempt_at_ms)),
       ];
     case "paused":
-      return last_failure
+      return failure
         ? ["is paused after a failure", error]
-        : `was paused${byWhom(invocation, "pause") || " by an operator"}, and waits until you resume it`;
-    case "success":
-      return `succeeded after ${duration(Date.parse(invocation.completed_at) - Date.parse(invocation.created_at))}`;
-    case "failure":
-      return ["failed, and is not retried: ", quote(invocation.completion_failure)];
+        : `was paused${byWhom(one, "pause") || " by an operator"}, and waits until you resume it`;
+    case "succeeded":
+      return `succeeded after ${duration(one.ended_at_ms - one.created_at_ms)}`;
+    case "failed":
+      return ["failed, and is not retried: ", quote(failure)];
     case "killed":
-      return `was killed${byWhom(invocation, "kill")}, and has undone nothing`;
+      return `was killed${byWhom(one, "kill")}, and has undone nothing`;
     case "cancelled":
-      return `was cancelled${byWhom(invocation, "cancel")}`;
+      return `was cancelled${byWhom(one, "cancel")}`;
     default:
-      return (
-        waitClause(history, blocker) ?? [
-          "is running",
-          last_failure && [" again after a failure", error],
-        ]
-      );
+      if (one.waits) return waitClause(one);
+      if (one.status === "suspended") return queueClause(one);
+      return ["is running", failure && [" again after a failure", error]];
   }
 }
 
 const times = (number) => (number === 1 ? "once" : count(number, "time"));
 const quote = (failure) => h("code", firstLine(failure).replace(/\.$/, ""));
 
-const keyClause = (holder) => [
-  "waits for the key ",
-  h("strong", holder.target_service_key),
-  ", held by ",
-  invocationLink(holder),
-];
-
-/** The node puts the name of a limit between backticks. */
-function limitClause({ waits_for }) {
-  const isLimit = /^(rate )?limit /.test(waits_for);
-  const part = (name, at) => (at % 2 && isLimit ? link(to("flow", { name }), name) : name);
-  return waits_for && ["waits for ", waits_for.split("`").map(part)];
+/** The node puts names between backticks. Those of the invocation's limits become links. */
+function queueClause({ waits_for = "its turn", limit_path }) {
+  const isLimit = (name) => limit_path && `${limit_path}/`.startsWith(`${name}/`);
+  const part = (name, at) => (at % 2 && isLimit(name) ? link(to("flow", { name }), name) : name);
+  return ["waits for ", waits_for.split("`").map(part)];
 }
 
-function waitClause(history, blocker) {
-  const {
-    steps,
-    signals: [signal],
-  } = awaited(history);
-  const isCause = (step) => Number(!!blocker && step.callee === blocker.id);
-  const [step, ...others] = steps.toSorted((a, b) => isCause(b) - isCause(a));
-  const name = signal && (signal.SignalName ? `the signal ${signal.SignalName}` : "an awakeable");
-  if (step?.wakesAt)
+function waitClause({ waits, waits_total, blocker }) {
+  const wait = waits.find((one) => blocker && one.invocation === blocker) ?? waits[0];
+  const signal = waits.find(({ kind }) => ["signal", "awakeable"].includes(kind));
+  if (wait.kind === "timer")
     return [
-      name ? `waits for ${name} or a timer, and wakes ` : "sleeps, and wakes ",
-      moment(step.wakesAt),
+      signal ? ["waits for ", nameOf(signal), " or a timer"] : "sleeps",
+      ", and wakes ",
+      moment(Number(wait.due_at_ms)),
     ];
-  if (step?.verb === "run") return ["runs the step ", h("strong", step.subject)];
-  if (step) {
-    const what = step.callee
-      ? link(toInvocation(step.callee), step.subject)
-      : [step.verb.replace("get", "the"), " ", h("strong", step.subject)];
-    return ["waits for ", others.length > 0 && `${count(others.length, "other step")} and `, what];
-  }
-  if (name) return `waits for ${name}, which another handler or a client must complete`;
-  return history.invocation.status === "suspended" ? "waits for an earlier step" : null;
+  if (wait.kind === "step") return ["runs ", nameOf(wait)];
+  if (wait === signal)
+    return ["waits for ", nameOf(wait), ", which another handler or a client must complete"];
+  const others = waits_total > 1 && `${count(waits_total - 1, "other step")} and `;
+  return ["waits for ", others, nameOf(wait)];
+}
+
+function nameOf({ kind, name, invocation }) {
+  if (invocation) return invocationLink({ id: invocation, target: name ?? invocation });
+  if (kind === "awakeable") return "an awakeable";
+  return name ? [`the ${kind} `, h("strong", name)] : `a ${kind}`;
 }

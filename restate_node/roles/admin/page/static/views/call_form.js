@@ -12,7 +12,7 @@ import { example, violations } from "../json_schema.js";
 import { hasPreview, payloadBlock, previewPath, translate } from "../payloads.js";
 import { refresh } from "../poller.js";
 import { mayCall, session } from "../session.js";
-import { explanation, readChain } from "../status.js";
+import { explanation, readReasons } from "../status.js";
 import {
   bound,
   card,
@@ -74,8 +74,8 @@ export function callForm(service, handler) {
   async function load() {
     const watched = sent;
     if (!watched || watched.output) return;
-    const history = await readHistory(watched.invocationId, watched.chain?.[0]);
-    watched.chain = history ? await readChain(history, watched.chain) : [];
+    const history = await readHistory(watched.invocationId, watched.history);
+    Object.assign(watched, { history, reasons: await readReasons(watched.invocationId) });
     const output = history?.steps.find(({ verb }) => verb === "output");
     if (!output || !history.invocation.completed_at) return;
     const [payload] = await readPayloads(output);
@@ -148,14 +148,14 @@ function contentTypeOf({ input_description: description }) {
   return description.match(/[\w.+-]+\/[\w.+-]+/)?.[0] ?? "application/json";
 }
 
-const outcome = ({ invocationId, status, chain, output }) =>
+const outcome = ({ invocationId, status, reasons, output }) =>
   h(
     ".stack",
     status === "PreviouslyAccepted" &&
       notice("quiet", "This key was used before. You see the earlier invocation."),
-    chain?.length
-      ? explanation(chain)
-      : muted(chain ? "It has ended. Use an idempotency key to retain the invocation." : "Sent…"),
+    reasons?.chain.length
+      ? explanation(reasons)
+      : muted(reasons ? "It has ended. Use an idempotency key to retain the invocation." : "Sent…"),
     output?.[0].bytes && output[0].title !== "Failure" && payloadBlock(...output),
     h("p", link(toInvocation(invocationId), "Open the invocation")),
   );

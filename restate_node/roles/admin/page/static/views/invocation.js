@@ -7,24 +7,23 @@ import { shortId } from "../format.js";
 import { formatOf, objectOf } from "../journal.js";
 import { payloadBlock } from "../payloads.js";
 import { deploymentOf } from "../session.js";
-import { explanation, failureOf, readChain, statusBadge } from "../status.js";
+import { explanation, failureOf, readReasons, statusBadge } from "../status.js";
 import { card, empty, facts, heading, link, loading, localTime, muted, pre } from "../widgets.js";
 import { Timeline } from "./timeline.js";
 
 export function invocationView(id) {
   const timeline = new Timeline(id);
-  let chain;
+  let reasons;
 
   async function load() {
     await timeline.load();
-    chain = timeline.history ? await readChain(timeline.history, chain) : [];
+    reasons = timeline.history ? await readReasons(id) : { chain: [] };
   }
 
   function render() {
-    if (!chain) return loading();
-    if (!chain.length || !timeline.history)
-      return [heading("Invocation", h("code", id)), h(".card", unknown())];
-    const { invocation } = chain[0];
+    if (!reasons) return loading();
+    if (!timeline.history) return [heading("Invocation", h("code", id)), h(".card", unknown())];
+    const { invocation } = timeline.history;
     const error = !invocation.completed_at && failureOf(invocation);
     return [
       heading(
@@ -32,9 +31,9 @@ export function invocationView(id) {
         h("code", id),
         actionButtons(invocation),
       ),
-      explanation(chain),
-      inputAndOutput(chain[0]),
-      card("Timeline", "Open a row for all its data", timeline.render(chain)),
+      reasons.chain.length > 0 && explanation(reasons),
+      inputAndOutput(timeline.history),
+      card("Timeline", "Open a row for all its data", timeline.render(reasons.chain)),
       error &&
         error.includes("\n") &&
         card("Last failure", invocation.last_failure_error_code, h(".body", pre(error))),

@@ -106,7 +106,7 @@ function failures() {
       ],
       [
         "Status",
-        ({ status }) => statusBadge({ status: status === "completed" ? "failure" : status }),
+        ({ status }) => statusBadge({ status: status === "completed" ? "failed" : status }),
       ],
       ["Deployment", revisionOf],
       [

@@ -44,7 +44,7 @@ export class Timeline {
     }
   }
 
-  /** `chain`: what this invocation waits for, from `readChain`. */
+  /** `chain`: what this invocation waits for, from `readReasons`. */
   render(chain) {
     const { invocation } = this.history;
     const start = Date.parse(invocation.created_at);
@@ -61,8 +61,8 @@ export class Timeline {
       refresh();
     };
     // A call is as healthy as the last invocation that it waits for.
-    const isInChain = (id) => chain.some((history) => history.invocation.id === id);
-    const causeOf = (id) => (isInChain(id) ? chain.at(-1).invocation : this.callees.get(id));
+    const isInChain = (id) => chain.some((one) => one.id === id);
+    const causeOf = (id) => (isInChain(id) ? chain.at(-1) : this.callees.get(id));
     const draw = (row) => h("div", { key: row.key }, this.#row(row, percent, depth, chain));
     const rows = rowsOf(this.history, causeOf);
     const isHidden = hiddenBy(invocation);
@@ -200,9 +200,10 @@ function lookOf(step, invocation, causeOf) {
   const cause = step.callee
     ? causeOf(step.callee)
     : step.verb === "run" && failing === step.number && invocation;
-  const error = step.callee && cause?.last_failure && { value: firstLine(cause.last_failure) };
+  const failure = step.callee ? cause?.failure : cause?.last_failure;
+  const error = step.callee && failure && { value: firstLine(failure) };
   if (cause?.status === "paused") return { tone: "bad", note: "paused", ...error };
-  return cause?.last_failure ? { tone: "warn", note: "failing", ...error } : { tone, note: "open" };
+  return failure ? { tone: "warn", note: "failing", ...error } : { tone, note: "open" };
 }
 
 /** The node records one event for equal failures in a row. `latest` goes with the last event. */
