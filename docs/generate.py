@@ -81,10 +81,10 @@ error: N2 (node-2) and N3 (node-3) are down: no call succeeds. Start them again.
 
 | verdict | exit code | means |
 |---|---|---|
-| `healthy` | 0 | all members answer, and there are at most notes, which are advice |
+| `healthy` | 0 | all nodes answer, and there are at most notes, which are advice |
 | `warning` | 1 | redundancy is reduced, or something will fail if left alone |
 | `error` | 2 | calls fail, or data is at risk now |
-| `unknown` | 3 | no member of a cluster has answered |
+| `unknown` | 3 | no node of a cluster has answered |
 
 | command | does |
 |---|---|
@@ -95,16 +95,15 @@ error: N2 (node-2) and N3 (node-3) are down: no call succeeds. Start them again.
 
 - The command needs one node that answers, and neither a leader nor a metadata majority. That node
   asks the others. `restatectl` then asks the silent ones itself. All this takes less than 5 s.
-- The same findings end `restatectl status`, and stand on top of the [web page](page.md).
+- The same findings end `restatectl status`, and appear at the top of the [web page](page.md).
 - Each admin node makes a diagnosis every 5 s. It counts the findings in a metric for
   [alerts](monitoring.md#alerts). It logs `finding began` when it sees one for the second time, and
   later `finding ended`.
-- Findings about a trend, such as a replica that stands still, compare two diagnoses. While no admin
+- Findings about a trend, such as a replica that does not advance, compare two diagnoses. While no admin
   node runs, run the command twice.
 - A bundle is JSON. It has the facts, metrics, configuration and last {LINES_MAX} log lines of each
   node that answers. It has names of services and handlers, addresses and ids, but no payloads,
   state, keys, headers, secrets or messages of handlers.
-- Of a node of release 0.2.0 or older, only its replicas, its vote and a full disk are known.
 
 The codes below never change."""
 INVARIANTS: Final = re.compile(r"(?<=<!-- invariants -->\n).*(?=<!-- end of invariants -->)", re.S)

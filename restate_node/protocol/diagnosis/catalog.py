@@ -22,14 +22,13 @@ class Code(Enum):
 
     NO_ANSWER = (
         "No node at the given addresses has answered, so the state of the cluster is unknown.",
-        "Check `--addresses` and the options for TLS. Name several nodes, so that one is enough. "
-        "Nodes of release 0.2.0 and older take part in a diagnosis, but cannot collect one.",
+        "Check `--addresses` and the options for TLS. Name several nodes, so that one is enough.",
     )
     NOT_JOINED = (
         "The nodes that answer have not joined a cluster since their start.",
         "New nodes wait until they are [provisioned](cluster.md). A node that was a member waits "
         "for a majority of the metadata servers: start these, or "
-        "[continue without them](operations.md#metadata-without-a-majority).",
+        "[continue without them](repair.md#metadata-without-a-majority).",
     )
     AWAITS_RESTORE = (
         "New nodes restore a backup, or do not start empty because their `backup.destination` has "
@@ -44,7 +43,7 @@ class Code(Enum):
     RECORDS_LOST = (
         "So many log servers have lost their data that some records may have no copy left.",
         "Bring back one of the disks if you can. Otherwise the "
-        "[repair](operations.md#a-log-server-that-lost-its-data) saves what is left, and names the "
+        "[repair](repair.md#a-log-server-that-lost-its-data) saves what is left, and names the "
         "records that are lost.",
     )
     REPLICATION_TOO_HIGH = (
@@ -54,7 +53,7 @@ class Code(Enum):
     )
     LOG_DATA_LOST = (
         "A log server has lost its records, or has returned with an older copy of them.",
-        "[Repair it](operations.md#a-log-server-that-lost-its-data) from the other log servers, or "
+        "[Repair it](repair.md#a-log-server-that-lost-its-data) from the other log servers, or "
         "[retire it](cluster.md#replacing-a-node-that-is-gone).",
     )
     NODE_DOWN = (
@@ -101,16 +100,16 @@ class Code(Enum):
     )
     RECORD_NOT_APPLIED = (
         "A replica cannot apply a record of its log. This is a defect of the server.",
-        "Report it. Only [this partition](operations.md#a-stuck-partition) stops, and it continues "
+        "Report it. Only [this partition](repair.md#a-stuck-partition) stops, and it continues "
         "with a release that has the correction.",
     )
     REPLICAS_DIFFER = (
         "Replicas that have applied the same records have different rows.",
-        "[Compare them](operations.md#comparing-replicas), and replace the wrong one.",
+        "[Compare them](repair.md#comparing-replicas), and replace the wrong one.",
     )
     REPLICA_DAMAGED = (
         "The store of a replica is damaged, or ahead of its log.",
-        "The node [builds it again](operations.md#a-damaged-partition-store) by itself if there is "
+        "The node [builds it again](repair.md#a-damaged-partition-store) by itself if there is "
         "a source. Check the disk.",
     )
     REPLICA_PARKED = (
@@ -121,13 +120,13 @@ class Code(Enum):
     )
     LOG_STORE_DAMAGED = (
         "A log server has found records that it cannot read.",
-        "It [restores them](operations.md#a-damaged-log-store) from other log servers. Check the "
+        "It [restores them](repair.md#a-damaged-log-store) from other log servers. Check the "
         "disk.",
     )
     METADATA_STOPPED = (
         "The metadata store has no leader, although all nodes answer.",
         "An election takes about a second. If too few members vote, "
-        "[continue from one of them](operations.md#metadata-without-a-majority).",
+        "[continue from one of them](repair.md#metadata-without-a-majority).",
     )
     MEMBER_DOES_NOT_VOTE = (
         "A running metadata server should vote, but does not. Usually it has lost its store.",
@@ -164,7 +163,7 @@ class Code(Enum):
     TOO_FEW_COPIES = (
         "Records have fewer copies than the log replication says.",
         "After the replication was raised, or a node has left, the leaders copy the records in "
-        "the background. That needs enough log servers, and release 0.3.0 on all nodes.",
+        "the background. That needs enough log servers.",
     )
     ONE_MORE_FAILURE = (
         "The loss of one node would stop a log, a partition or the metadata store. This is a note "
