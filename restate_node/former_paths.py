@@ -88,6 +88,7 @@ MOVED: Final = {
     "protocol.read_cursor": "protocol.log.read_cursor",
     "protocol.repair": "protocol.log.repair",
     "protocol.replica_sets": "protocol.controller.replica_sets",
+    "protocol.rule_slips": "protocol.rule_mistakes",
     "protocol.seal": "protocol.log.seal",
     "protocol.sequencer": "protocol.log.sequencer",
     "protocol.server_repair": "protocol.log.server_repair",

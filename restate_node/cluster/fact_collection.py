@@ -14,7 +14,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.diagnosis.documents import replica_of, vote_of
 from restate_node.types.data_format import Feature, format_of
 from restate_node.types.diagnosis.facts import DiskFacts, GetFacts, NodeFacts, Silence
-from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.fabric import NodeDown, RpcFailure
 from restate_node.types.messages.metadata import MetadataServerStatus, MetadataServerStatusRequest
 from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Node, Role
@@ -39,9 +39,9 @@ async def _ask(fabric: Fabric, member: Node, request: GetFacts) -> NodeFacts | S
             return await fabric.call(member.id, request, NodeFacts, timeout_s=2 * timeout_s)
     except TimeoutError:
         return Silence(member.name, f"no answer within {timeout_s:g} s")
+    except NodeDown:
+        return Silence(member.name, "connection refused", is_refused=True)
     except RpcFailure as failure:
-        if "connection refused" in failure.message.lower():
-            return Silence(member.name, "connection refused", is_refused=True)
         return Silence(member.name, failure.message)
 
 

@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from restate_node.runtime.terminal import visible
 
 CONNECTION_REFUSED = "unavailable: connection refused"
-NO_REPOSITORY = "failed precondition: no snapshot repository is configured"
 
 
 class CtlError(Exception):
@@ -71,8 +70,6 @@ class CallFailed(CtlError):
     @property
     def final(self) -> bool:
         """Whether every other node would reject the request, too."""
-        if self.reason.startswith(NO_REPOSITORY):  # each worker has options of its own
-            return False
         return self.status in ("FAILED_PRECONDITION", "OUT_OF_RANGE")
 
 

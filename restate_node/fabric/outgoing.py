@@ -18,11 +18,18 @@ import msgspec
 from restate_node.fabric.directory import Directory
 from restate_node.protocol.handshake import hello, objection
 from restate_node.protocol.secret_proofs import WRONG, Connecting
-from restate_node.runtime.ports import FrameConnection, FrameLimits, FrameReceiver, Unreachable
+from restate_node.runtime.ports import (
+    FrameConnection,
+    FrameLimits,
+    FrameReceiver,
+    NoListener,
+    Unreachable,
+)
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import (
+    NodeDown,
     OpenRelay,
     Peer,
     Proof,
@@ -113,7 +120,8 @@ class OutgoingConnection:
                 self.peer = await self._welcomed
                 self.is_open = self._closed_because is None
         except Unreachable as error:
-            raise RpcFailure(RpcCode.UNREACHABLE, f"{address}: {error}") from None
+            kind = NodeDown if isinstance(error, NoListener) else RpcFailure
+            raise kind(RpcCode.UNREACHABLE, f"{address}: {error}") from None
         except TimeoutError:
             raise RpcFailure(RpcCode.UNREACHABLE, f"{address}: no reply to the handshake") from None
         finally:

@@ -284,7 +284,7 @@ class LinkPool:
 
     def _fail(self, on_reply: OnReply, failure: RpcFailure) -> None:
         """Each caller gets a copy: a shared exception would collect all their tracebacks."""
-        self._loop.call_soon(on_reply, RpcFailure(failure.code, failure.message))
+        self._loop.call_soon(on_reply, type(failure)(failure.code, failure.message))
 
 
 def _abandon(link: _Link) -> list[_WaitingCall]:

@@ -45,6 +45,10 @@ class Unreachable(Exception):
     """
 
 
+class NoListener(Unreachable):
+    """The machine answers, but no process listens at the address."""
+
+
 class FrameReceiver(Protocol):
     """What a transport calls back. Both methods run on the loop and must not block."""
 

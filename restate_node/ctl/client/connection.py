@@ -53,7 +53,7 @@ from restate_node.wire.pb.cluster_ctrl_pb2 import (
 )
 from restate_node.wire.pb.cluster_pb2 import ClusterConfiguration, ClusterState
 from restate_node.wire.pb.common_pb2 import MetadataServerStatus, NodeStatus
-from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
+from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc, OperatorSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import GetMetadataRequest, IdentResponse
 from restate_node.wire.storage_codec import CodecError
 
@@ -242,7 +242,7 @@ class Cluster:
         return await first_success(
             await self._candidates(role),
             lambda link: self.call(link, method, request, timeout_ms),
-            lambda failure: failure.final or (ends_at_timeout and failure.timed_out),
+            lambda failure: _is_final(method, failure) or (ends_at_timeout and failure.timed_out),
         )
 
     async def try_if_supported(
@@ -288,7 +288,7 @@ class Cluster:
             await first_success(
                 links,
                 lambda link: link.follow(method, request, on_response),
-                lambda failure: failure.final or failure.status == "NOT_FOUND",
+                lambda failure: _is_final(method, failure) or failure.status == "NOT_FOUND",
             )
 
     async def collect_from_any(
@@ -540,3 +540,8 @@ def version_of(ident: IdentResponse, kind: MetadataKind) -> int:
             return ident.schema_version
         case MetadataKind.PARTITION_TABLE:
             return ident.partition_table_version
+
+
+def _is_final(method: object, failure: CallFailed) -> bool:
+    """Whether to ask no other node. Each worker has its own options for a snapshot repository."""
+    return failure.final and method not in (OperatorSvc.ListSnapshots, OperatorSvc.VerifySnapshot)

@@ -120,8 +120,7 @@ class Code(Enum):
     )
     LOG_STORE_DAMAGED = (
         "A log server has found records that it cannot read.",
-        "It [restores them](repair.md#a-damaged-log-store) from other log servers. Check the "
-        "disk.",
+        "It [restores them](repair.md#a-damaged-log-store) from other log servers. Check the disk.",
     )
     METADATA_STOPPED = (
         "The metadata store has no leader, although all nodes answer.",

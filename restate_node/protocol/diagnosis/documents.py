@@ -117,9 +117,10 @@ def _cleaned(node: NodeFacts) -> NodeFacts:
 
 
 def _without_exceptions(replicas: Iterable[ReplicaFacts]) -> Iterable[ReplicaFacts]:
-    """The problem of a record ends with the text of an exception, in brackets."""
+    """The problem of a record quotes an exception. The node's log names the record without it."""
     for replica in replicas:
         if replica.obstacle is Obstacle.RECORD and replica.problem:
-            yield replace(replica, problem=replica.problem.partition(" (")[0])
+            lsn = replica.progress.applied_lsn
+            yield replace(replica, problem=f"a record after LSN {lsn} cannot be applied")
         else:
             yield replica

@@ -34,6 +34,7 @@ from restate_node.runtime.ports import (
     FrameConnection,
     FrameLimits,
     FrameReceiver,
+    NoListener,
     Swimlane,
     Unreachable,
 )
@@ -302,7 +303,7 @@ class SimTransport:
                     return
                 case Knock.REFUSED:
                     await self._travel(address)
-                    raise Unreachable(f"{address}: connection refused; retry when it listens")
+                    raise NoListener(f"{address}: connection refused; retry when it listens")
                 case Knock.SILENCE:
                     left = deadline - context.now()
                     await asyncio.sleep(min(left, context.retransmit_seconds()))

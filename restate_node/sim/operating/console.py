@@ -37,6 +37,10 @@ Value = TypeVar("Value")
 class OperationRefused(Exception):
     """A node refused the request, or no node answered. The operator reads the text."""
 
+    def __init__(self, text: str, code: StatusCode | None = None) -> None:
+        super().__init__(text)
+        self.code = code
+
 
 @dataclass(frozen=True, slots=True)
 class NodeAnswer:
@@ -68,16 +72,17 @@ class Console:
         """The first answer of a node, tried one after the other. Raises OperationRefused."""
         lives = self.world.lives
         self.rng.shuffle(lives)
-        said = "no node is there"
+        refusal = OperationRefused("no node is there")
         for life in lives:
             answer = await self._ask(life, method, request)
             if answer.message is not None:
                 assert isinstance(answer.message, method.response)
                 return answer.message
-            said = f"{life.name}: {answer.error or 'no answer'}"
+            code = answer.error.code if answer.error else None
+            refusal = OperationRefused(f"{life.name}: {answer.error or 'no answer'}", code)
             if answer.is_final:
                 break
-        raise OperationRefused(said)
+        raise refusal
 
     async def read(self, key: str) -> bytes:
         """An object of the metadata store. Raises OperationRefused."""
@@ -103,7 +108,7 @@ class Console:
                 await self._swap(key, before, encode(changed))
                 return True
             except OperationRefused as refusal:
-                if "FAILED_PRECONDITION" not in str(refusal):
+                if refusal.code is not StatusCode.FAILED_PRECONDITION:
                     raise
             await asyncio.sleep(EDIT_PAUSE_SECONDS)
         raise OperationRefused(f"{key} keeps changing")

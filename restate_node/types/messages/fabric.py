@@ -139,3 +139,7 @@ class RpcFailure(Exception):
 
     def __str__(self) -> str:
         return f"{self.code.name.lower().replace('_', ' ')}: {self.message}"
+
+
+class NodeDown(RpcFailure):
+    """The machine of the node answers, but no process listens. It is never sent to a peer."""

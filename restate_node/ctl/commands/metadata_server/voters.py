@@ -127,7 +127,7 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
             )
             outcomes.append((node, "added"))
         except CallFailed as failure:
-            if not _is_member_already(failure):
+            if failure.status != "ALREADY_EXISTS":
                 raise CtlError(f"cannot add {plain_text(node.id)}: {failure}") from None
             outcomes.append((node, "already-member"))
     return membership_report(outcomes)
@@ -163,7 +163,7 @@ def membership_report(outcomes: Sequence[tuple[Node, str]]) -> Report:
 
 async def _remove(session: Session, configuration: NodesConfiguration, node: Node) -> None:
     """Only the leader can remove a member. No node knows it for certain, so ask every member."""
-    cluster = session.cluster
+    cluster, name = session.cluster, plain_text(node.id)
     request = RemoveNodeRequest(plain_node_id=node.id)
     failures: list[CallFailed] = []
     for member in configuration.with_role(Role.METADATA_SERVER):
@@ -173,14 +173,13 @@ async def _remove(session: Session, configuration: NodesConfiguration, node: Nod
             await cluster.call(cluster.link_to(member), MetadataServerSvc.RemoveNode, request)
             return
         except CallFailed as failure:
+            if failure.status == "INVALID_ARGUMENT":
+                raise CtlError(f"{name} is not a member of the metadata cluster") from None
             failures.append(failure)
-            if failure.final or "is not a member" in failure.reason:
+            if failure.final:
                 break
-    name = plain_text(node.id)
     if not failures:
         raise CtlError(f"cannot remove {name}: the metadata cluster has no members")
-    if any("is not a member" in failure.reason for failure in failures):
-        raise CtlError(f"{name} is not a member of the metadata cluster")
     raise NotRemoved(failures_text(f"cannot remove {name}", failures), failures)
 
 
@@ -210,12 +209,8 @@ def _is_passing(error: CtlError) -> bool:
     if isinstance(error, NotRemoved):
         return not error.is_final
     if isinstance(error, CallFailed):
-        return error.status == "UNAVAILABLE" and "connection" not in error.reason
+        return error.status == "UNAVAILABLE" and not error.refused
     return False
-
-
-def _is_member_already(failure: CallFailed) -> bool:
-    return failure.status == "ALREADY_EXISTS" or "still a member" in failure.reason
 
 
 def servers_report(servers: Sequence[Node], answers: Answers) -> Report:

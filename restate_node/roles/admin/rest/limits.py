@@ -13,7 +13,7 @@ from starlette.responses import Response
 from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
-from restate_node.protocol.rule_slips import slip_in
+from restate_node.protocol.rule_mistakes import allows_nothing, mistake_in
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
 from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
 from restate_node.roles.admin.rest.guard import audit
@@ -34,13 +34,13 @@ class LimitHandlers:
         """Create or replace rules, all or none."""
         rules = await read(request, list[dict[str, Any]])
         for at, rule in enumerate(rules):
-            if slip := slip_in(rule):
-                raise RequestRefused(400, f"rule {at + 1} of the request: {slip}")
+            if mistake := mistake_in(rule):
+                raise RequestRefused(400, f"rule {at + 1} of the request: {mistake}")
             await asyncio.sleep(0)  # a request may have thousands
         try:
             puts = converted(rules, list[PutRule])
         except RequestRefused as refusal:
-            if ">= 1" not in str(refusal):
+            if not any(map(allows_nothing, rules)):
                 raise
             raise RequestRefused(422, f"{refusal}; to stop calls, pause their queue") from None
         audit(request, *(put.pattern for put in puts))

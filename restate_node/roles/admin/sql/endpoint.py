@@ -27,6 +27,7 @@ from restate_node.roles.admin.sql.errors import (
     NoSqlEngine,
     QueryError,
     QueryRefused,
+    QueryTooLarge,
     TooManyQueries,
 )
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery
@@ -62,7 +63,10 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
             return Response(status_code=400)  # the client has left
         if isinstance(first, QueryError):
             origin = "" if isinstance(first, NoSqlEngine) else "Datafusion error: "
-            return _refusal(_status(first), f"{origin}{first}")
+            refusal = _refusal(_status(first), f"{origin}{first}")
+            if isinstance(first, QueryTooLarge):
+                refusal.headers["x-restate-too-large"] = "true"  # the page then names filters
+            return refusal
         return _Streamed(_all(first, chunks), media_type=form.value)
 
     return answer

@@ -18,12 +18,16 @@ class QueryRefused(QueryError):
 
     @property
     def is_unreadable(self) -> bool:
-        """Whether the text is not valid SQL."""
+        """Whether the text is not valid SQL. DataFusion gives its kinds of errors as prefixes."""
         return str(self).startswith("SQL error")
 
 
 class QueryFailed(QueryError):
     """The query went wrong while it ran."""
+
+
+class QueryTooLarge(QueryFailed):
+    """The query needs too much time or memory, or too many rows: narrow it."""
 
 
 class NoSqlEngine(QueryError):

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from restate_node.roles.admin.sql.errors import QueryError, QueryFailed
+from restate_node.roles.admin.sql.errors import QueryError, QueryFailed, QueryTooLarge
 from restate_node.roles.admin.sql.query_child import Portion, Query, QueryDone, RowsWanted
 from restate_node.roles.admin.sql.query_process import QueryProcesses, receive_message, send_message
 from restate_node.roles.admin.sql.sources import Missing, RowScan, RowSource, RowsUnavailable
@@ -86,7 +86,7 @@ class QueryRun:
                 error = await self._run_in(processes)
             self._error = error and (self._unavailable or error)
         except TimeoutError:
-            self._error = QueryFailed(
+            self._error = QueryTooLarge(
                 f"the query took longer than {self._limits.deadline_s:.0f} s: narrow it with where"
             )
         except OSError as error:
@@ -103,7 +103,7 @@ class QueryRun:
                 await process.close()
         if done is None:
             text = "the query needed too much memory, or was stopped: narrow it with where"
-            return QueryFailed(text)
+            return QueryTooLarge(text)
         processes.give_back(process)
         return done.error
 
@@ -131,7 +131,8 @@ class QueryRun:
         try:
             rows = await self._next_rows(wanted)
         except RowsUnavailable as error:
-            rows, self._unavailable = error, QueryFailed(str(error))
+            kind = QueryTooLarge if self._rows > self._limits.rows_max else QueryFailed
+            rows, self._unavailable = error, kind(str(error))
         except Exception as error:  # the scan in the process raises it
             rows = error
         if not isinstance(rows, list):

@@ -23,7 +23,7 @@ import datafusion
 
 from restate_node.roles.admin.sql.arrow import RecordBatch, Schema, pa
 from restate_node.roles.admin.sql.datasets import READ_FOR_FIRST_MAX, ReadTable, TableDataset
-from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused
+from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused, QueryTooLarge
 from restate_node.roles.admin.sql.json_calls import JsonQuery, json_query
 from restate_node.roles.admin.sql.json_functions import register
 from restate_node.roles.admin.sql.planning.counted_plan import counted_frame
@@ -150,7 +150,9 @@ def _named(
         for batch in batches:
             yield pa.RecordBatch.from_arrays(batch.columns, schema=schema)
     except Exception as error:
-        raise QueryFailed(query.title(_text(error))) from error
+        # DataFusion has one class for all errors, and names their kinds in the text.
+        is_large = isinstance(error, MemoryError) or "Resources exhausted" in str(error)
+        raise (QueryTooLarge if is_large else QueryFailed)(query.title(_text(error))) from error
 
 
 def _context(memory_bytes_max: int) -> Any:

@@ -27,6 +27,7 @@ Driven by the event loop; `fabric` is the only user.
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -39,6 +40,7 @@ from restate_node.runtime.ports import (
     FrameConnection,
     FrameLimits,
     FrameReceiver,
+    NoListener,
     Swimlane,
     Unreachable,
 )
@@ -388,7 +390,9 @@ class DataPlane:
                 f"{address} does not answer within {self._options.connect_timeout_ms} ms"
             ) from error
         except (OSError, ValueError) as error:
-            raise Unreachable(f"cannot connect to {address}: {error}") from error
+            # For a name with several addresses, the loop joins their errors into one text.
+            kind = NoListener if f"[Errno {errno.ECONNREFUSED}]" in str(error) else Unreachable
+            raise kind(f"cannot connect to {address}: {error}") from error
         return connection
 
     async def _open(self, address: str, factory: Callable[[], asyncio.Protocol]) -> None:

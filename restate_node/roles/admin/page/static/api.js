@@ -7,7 +7,15 @@ const TIMEOUT_MS = 75_000; // The node ends a query earlier, and says why.
 export class Unreachable extends Error {}
 
 /** The request needs a token, or another one. */
-export class NotAllowed extends Error {}
+export class NotAllowed extends Error {
+  constructor(message, challenge) {
+    super(message);
+    this.hadToken = challenge.includes("error="); // RFC 6750
+  }
+}
+
+/** The request asks for too much: a narrower one may succeed. */
+export class TooLarge extends Error {}
 
 /** Returns the JSON of the answer. A `body` that is a string or bytes is sent as it is. */
 export async function request(method, path, body, options = {}) {
@@ -30,8 +38,9 @@ export async function request(method, path, body, options = {}) {
   if (response.ok) return answer;
   if (response.status >= 502 && !isJson) throw new Unreachable("A proxy cannot reach the node.");
   const message = answer?.message ?? `The request failed with status ${response.status}.`;
-  const lacksRole = response.status === 403 && message.startsWith("this needs the role");
-  throw new (response.status === 401 || lacksRole ? NotAllowed : Error)(message);
+  const challenge = response.headers.get("www-authenticate");
+  if (challenge || response.status === 401) throw new NotAllowed(message, challenge ?? "");
+  throw new (response.headers.has("x-restate-too-large") ? TooLarge : Error)(message);
 }
 
 async function boundedBody(response) {
@@ -40,13 +49,13 @@ async function boundedBody(response) {
   const chunks = [];
   for (let size = 0; size <= ANSWER_BYTES_MAX; size += chunks.at(-1).length) {
     const { done, value } = await reader.read().catch(() => {
-      throw new Error("The answer broke off: it was too large, or a node failed.");
+      throw new TooLarge("The answer broke off: it was too large, or a node failed.");
     });
     if (done) return new Blob(chunks);
     chunks.push(value);
   }
   await reader.cancel();
-  throw new Error("The answer is too large for this page.");
+  throw new TooLarge("The answer is too large for this page.");
 }
 
 /** A reviver that keeps the text of numbers, such as large integers, in browsers that can. */

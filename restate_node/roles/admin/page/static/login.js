@@ -28,7 +28,6 @@ const tokenField = () =>
 
 /** It covers the view, which keeps what the user has typed. `refusal` is the node's last one. */
 export function loginCard(refusal) {
-  const hadToken = !refusal.message.startsWith("this needs a token");
   return h(
     ".login",
     card(
@@ -37,7 +36,7 @@ export function loginCard(refusal) {
       h(
         "form.body.stack",
         { onsubmit: loggingIn.run },
-        hadToken && !loggingIn.error && notice("warn", refusal.message),
+        refusal.hadToken && !loggingIn.error && notice("warn", refusal.message),
         tokenField(),
         failure(loggingIn.error),
         h(".actions", submit("Log in", loggingIn)),

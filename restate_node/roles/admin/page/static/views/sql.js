@@ -1,7 +1,7 @@
 // The SQL console, with the tables, examples, a history in the browser, and downloads.
 
 import { remember, to } from "../address.js";
-import { exactly, query } from "../api.js";
+import { exactly, query, TooLarge } from "../api.js";
 import { h } from "../dom.js";
 import { count, duration } from "../format.js";
 import { keep, recall } from "../storage.js";
@@ -50,7 +50,7 @@ const FILTERS = [
 
 /** Returns a handler that adds the advice to the error of a query that is too large. */
 export const withAdvice = (advice) => (error) => {
-  if (!/too large|narrow it|memory|resources exhausted/i.test(error.message)) throw error;
+  if (!(error instanceof TooLarge)) throw error;
   throw new Error(`${error.message.replace(/\.$/, "")}. ${advice}`);
 };
 

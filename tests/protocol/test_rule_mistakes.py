@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.rule_slips import slip_in
+from restate_node.protocol.rule_mistakes import mistake_in
 
 RATE = {"count": 5, "per": "second"}
 ONE = {"concurrency": 1}
@@ -32,11 +32,11 @@ CONCURRENCY_HERE, RATE_HERE = '"limits": {"concurrency": 2}', '"limits": {"rate"
         ({"limits": {"max": 2}}, "limits.max", '"limits": {'),
     ],
 )
-def test_a_slip_is_named_with_the_right_place(
+def test_a_mistake_is_named_with_the_right_place(
     fields: dict[str, object], path: str, place: str
 ) -> None:
-    """Goal: no slip becomes a rule with fewer limits than its author meant. How: table."""
-    assert f"{path!r} sets no limit: write {place}" in str(slip_in({"pattern": "a", **fields}))
+    """Goal: no mistake becomes a rule with fewer limits than its author meant. How: table."""
+    assert f"{path!r} sets no limit: write {place}" in str(mistake_in({"pattern": "a", **fields}))
 
 
 @pytest.mark.parametrize(
@@ -54,4 +54,4 @@ def test_a_slip_is_named_with_the_right_place(
 )
 def test_other_fields_pass(fields: dict[str, object]) -> None:
     """Goal: newer tools keep working, and wrong types are left to the decoder. How: table."""
-    assert slip_in({"pattern": "a", **fields}) is None
+    assert mistake_in({"pattern": "a", **fields}) is None

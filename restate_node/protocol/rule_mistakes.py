@@ -3,7 +3,7 @@
     {"pattern": "acme", "concurrency": 2}       meant: {…, "limits": {"concurrency": 2}}
 
 Requests may have unknown fields, because newer tools of Restate add some. But a rule without limits
-is valid, and even exempts its pattern from a wildcard. So an unknown field is a slip if it looks
+is valid, and even exempts its pattern from a wildcard. So an unknown field is a mistake if it looks
 like a limit, or if it is all that `limits` has. Used by `roles.admin.rest.limits`.
 """
 
@@ -39,13 +39,23 @@ _FIELDS_MAX: Final = 32
 """The unknown fields of a rule that are checked."""
 
 
-def slip_in(rule: Mapping[str, object]) -> str | None:
+def mistake_in(rule: Mapping[str, object]) -> str | None:
     """What is wrong with the JSON of a rule, and where the limit belongs; None if nothing is."""
     for path, meant in islice(_suspects(rule), _FIELDS_MAX):
         if meant is not None:
             shown = path[:_NAME_CHARACTERS_MAX]
             return f"the field {shown!r} sets no limit: write {_EXAMPLES[meant]}"
     return None
+
+
+slip_in = mistake_in  # its name in 0.3.0
+
+
+def allows_nothing(rule: Mapping[str, object]) -> bool:
+    """Whether the JSON of a rule has a limit below 1, as if its author wanted to stop all calls."""
+    limits = _fields(rule.get("limits"))
+    numbers = (limits.get("concurrency"), *_fields(limits.get("rate")).values())
+    return any(isinstance(number, int) and number < 1 for number in numbers)
 
 
 def _suspects(rule: Mapping[str, object]) -> Iterator[tuple[str, str | None]]:
