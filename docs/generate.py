@@ -99,8 +99,8 @@ error: N2 (node-2) and N3 (node-3) are down: no call succeeds. Start them again.
 - Each admin node makes a diagnosis every 5 s. It counts the findings in a metric for
   [alerts](monitoring.md#alerts). It logs `finding began` when it sees one for the second time, and
   later `finding ended`.
-- Findings about a trend, such as a replica that does not advance, compare two diagnoses. While no admin
-  node runs, run the command twice.
+- Findings about a trend, such as a replica that does not advance, compare two diagnoses. While no
+  admin node runs, run the command twice.
 - A bundle is JSON. It has the facts, metrics, configuration and last {LINES_MAX} log lines of each
   node that answers. It has names of services and handlers, addresses and ids, but no payloads,
   state, keys, headers, secrets or messages of handlers.

@@ -72,11 +72,17 @@ class Cluster:
     def logged(self, host: str, text: str) -> bool:
         return any(line.startswith(f"{host}#") and text in line for line in self.lines)
 
-    async def status(self, host: str) -> str:
+    async def broken_links(self, host: str) -> set[tuple[str, ...]]:
+        """Source, target and detour, as `restatectl status --json` has them."""
         node = self.node(host)
         state = await node.parts.admin.sources.collector.settled()
         message = cluster_state_message(state, node.clock.monotonic())
-        return str(status_report(node.cache.nodes.value, node.cache.logs.value, message, {}).blocks)
+        report = status_report(node.cache.nodes.value, node.cache.logs.value, message, {})
+        return {
+            (one["id"].partition(":")[0], link["to"], link["through"])
+            for one in report.document["nodes"]
+            for link in one["broken_links"]
+        }
 
     def metadata_leader(self) -> str:
         hint = self.node("n1").metadata_server.leader_hint()
@@ -113,14 +119,11 @@ def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
             await cluster.write(host)
             assert cluster.health(host)
             assert cluster.logged(host, "warning link between nodes is broken") is (host in ends)
-            status = await cluster.status(host)
-            for source, target in [(one, other), (other, one)]:
-                line = f"{source} cannot reach {target}, which is alive: its calls go through"
-                assert f"{line} {third}" in status
+            assert await cluster.broken_links(host) == {(one, other, third), (other, one, third)}
         cluster.network.heal()
         await cluster.until(lambda: all(cluster.logged(host, "works again") for host in ends))
         await asyncio.sleep(5)
-        assert "cannot reach" not in await cluster.status("n1")
+        assert not await cluster.broken_links("n1")
         assert not any(cluster.node(host).fabric.detours for host in ends)
         await cluster.write(ends[0])
 
@@ -141,9 +144,7 @@ def test_a_link_that_works_in_one_direction(monkeypatch: pytest.MonkeyPatch) -> 
         network.reset("n2", "n3")
         await asyncio.sleep(5)
         await cluster.write("n2")
-        status = await cluster.status("n1")
-        assert f"{cluster.id_of('n2')} cannot reach {cluster.id_of('n3')}" in status
-        assert status.count("cannot reach") == 1
+        assert await cluster.broken_links("n1") == {tuple(map(cluster.id_of, ("n2", "n3", "n1")))}
         assert all(cluster.logged(host, "link between nodes is broken") for host in ("n2", "n3"))
 
     run(story)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated
 
@@ -20,7 +20,7 @@ from restate_node.ctl.commands.nodes.configuration import (
     title,
     unprovisioned_report,
 )
-from restate_node.ctl.commands.partitions.listing import processors, transfer_text
+from restate_node.ctl.commands.partitions.listing import processors
 from restate_node.ctl.errors import CtlError, NotProvisioned
 from restate_node.ctl.output.findings import verdict_lines
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
@@ -38,8 +38,6 @@ COLUMNS = (
     *("NODE-ID", "NAME", "UPTIME", "METADATA", "LEADER", "FOLLOWER", "NODESET-MEMBER"),
     *("SEQUENCER", "ROLES"),
 )
-PROBLEMS_MAX = 3
-"""Of one node. Further replicas are only listed: their cause is usually the same."""
 
 app = single()
 
@@ -58,7 +56,7 @@ async def status(
 
     LEADER and FOLLOWER count partitions; +n are changing to that mode. NODESET-MEMBER counts the
     logs that the node stores copies of, SEQUENCER the logs whose records it orders. The last lines
-    have the verdict of `restatectl doctor`, which does not change the exit code here.
+    have the verdict and the findings of `restatectl doctor`. They do not change the exit code here.
 
     Example:
       restatectl status
@@ -112,7 +110,6 @@ def status_report(
     configuration: NodesConfiguration, logs: Logs, state: ClusterState, metadata: MetadataStates
 ) -> Report:
     """The overview; nodes that the cluster controller has not seen yet are left out."""
-    troubles: list[str] = []
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
     for node in configuration.members_by_host():
@@ -122,46 +119,17 @@ def status_report(
         counts = count(node, known, logs)
         rows.append(_row(node, known, counts, metadata.get(node.id, "")))
         documents.append(_document(node, known, counts, metadata.get(node.id)))
-        troubles += _troubles(plain_text(node.id), known.alive)
-    differing = _differing_partitions(state)
-    troubles += [
-        f"The replicas of partition {partition} differ, so it takes no snapshots and keeps its "
-        f"log: see `restatectl partitions verify {partition}`"
-        for partition in differing
-    ]
     document: Json = {
         "nodes_config_version": configuration.version,
         "logs_version": logs.version,
         "nodes": documents,
-        "differing_partitions": differing,
+        "differing_partitions": _differing_partitions(state),
     }
-    return Report(document, (title(configuration), Table(COLUMNS, tuple(rows)), *notes(troubles)))
+    return Report(document, (title(configuration), Table(COLUMNS, tuple(rows))))
 
 
 def _differing_partitions(state: ClusterState) -> list[int]:
     return sorted({one.partition for one in processors(state) if one.status.differs_at_lsn})
-
-
-def _troubles(node: str, state: AliveNode) -> Iterator[str]:
-    if state.disk_is_full:
-        yield f"The disk of {node} is full: it takes no new work"
-    if state.log_damage:
-        yield f"The log store of {node} is damaged: {state.log_damage}"
-    if ahead_ms := state.clock_ahead_ms:
-        direction = "ahead of" if ahead_ms > 0 else "behind"
-        yield f"The clock of {node} is {abs(ahead_ms) / 1000:.1f} s {direction} most others"
-    for target, through in _broken_links(state).items():
-        detour = f"its calls go through {through}" if through else "no other node can relay"
-        yield f"{node} cannot reach {target}, which is alive: {detour}"
-    for partition, status in sorted(state.partitions.items()):
-        if status.HasField("transfer"):
-            progress = transfer_text(status.transfer)
-            yield f"The replica of partition {partition} on {node} is being rebuilt: {progress}"
-    problems = _problems(state)
-    for partition, problem in list(problems.items())[:PROBLEMS_MAX]:
-        yield f"The replica of partition {partition} on {node} is stuck: {problem}"
-    if others := list(problems)[PROBLEMS_MAX:]:
-        yield f"On {node} the replicas of partitions {', '.join(map(str, others))} are stuck, too"
 
 
 def _broken_links(state: AliveNode) -> dict[str, str | None]:
@@ -264,8 +232,8 @@ async def _metadata_states(
 
 
 async def _long_form(session: Session) -> Report:
-    from restate_node.ctl.commands.logs import list_logs
-    from restate_node.ctl.commands.metadata_server import list_servers
+    from restate_node.ctl.commands.logs.reading import list_logs
+    from restate_node.ctl.commands.metadata_server.voters import list_servers
     from restate_node.ctl.commands.partitions.listing import list_partitions
 
     parts = {

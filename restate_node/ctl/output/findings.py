@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from restate_node.ctl.errors import one_line
 from restate_node.protocol.diagnosis.backups import backup_of, proof_text
@@ -16,8 +15,6 @@ from restate_node.types.diagnosis.findings import (
     Severity,
     Verdict,
 )
-
-BRIEF_FINDINGS_MAX: Final = 3
 
 
 def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:
@@ -37,13 +34,11 @@ def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:
 
 
 def verdict_lines(diagnosis: Diagnosis) -> Iterator[str]:
-    """The verdict and the worst findings, for the end of `status`."""
+    """The verdict and a line for each error and warning, for the end of `status`."""
     found = [one for one in diagnosis.findings if one.severity is not Severity.NOTE]
     more = " (`restatectl doctor` has the details)" if found else ""
     yield f"Verdict: {diagnosis.verdict.value}{more}"
-    yield from (headline(diagnosis, finding) for finding in found[:BRIEF_FINDINGS_MAX])
-    if len(found) > BRIEF_FINDINGS_MAX:
-        yield f"and {counted(len(found) - BRIEF_FINDINGS_MAX, 'more finding')}"
+    yield from (headline(diagnosis, finding) for finding in found)
 
 
 def headline(diagnosis: Diagnosis, finding: Finding) -> str:

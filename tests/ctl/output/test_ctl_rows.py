@@ -356,15 +356,11 @@ def test_processors_in_trouble() -> None:
 
 
 def test_status_names_broken_links() -> None:
-    """Goal: each direction, with its detour or without one. How: compare lines and JSON."""
+    """Goal: each direction, with its detour or without one. How: compare the JSON."""
     state = page_state()
     state.nodes[1].alive.broken_links.add(target=2, through=4)
     state.nodes[2].alive.broken_links.add(target=3)
     report = status.status_report(three_nodes(), TWO_LOGS, state, {})
-    assert text_of(report)[-2:] == [
-        "N1 cannot reach N2, which is alive: its calls go through N4",
-        "N2 cannot reach N3, which is alive: no other node can relay",
-    ]
     links = [node["broken_links"] for node in json.loads(render_json(report.document))["nodes"]]
     assert links == [[{"to": "N2", "through": "N4"}], [{"to": "N3", "through": None}], []]
 
@@ -385,13 +381,11 @@ def test_status_counts_what_each_node_does() -> None:
         "admin | log-server | metadata-server | worker",
         "N3       node-3  offline                                                         "
         "log-server | metadata-server | worker",
-        "",
-        "The clock of N1 is 2.0 s behind most others",
-        "The disk of N2 is full: it takes no new work",
     ]
     document = json.loads(render_json(report.document))
     assert [entry["alive"] for entry in document["nodes"]] == [True, True, False]
     assert [entry["disk_is_full"] for entry in document["nodes"]] == [False, True, False]
+    assert [entry["clock_ahead_ms"] for entry in document["nodes"]] == [-2000, 0, 0]
 
 
 def test_config_get_is_that_of_the_page() -> None:
