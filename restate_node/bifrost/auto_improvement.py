@@ -99,12 +99,14 @@ class AutoImprovement:
 
     async def _round(self) -> bool:
         """Improve up to a third of the logs. Return True if more logs need a change."""
-        wanted = [(log, decision) for log in sorted(self._logs) if (decision := self._judge(log))]
+        wanted = [log for log in sorted(self._logs) if self._judge(log)]
         self._rng.shuffle(wanted)
         share = max(1, len(self._logs) // SHARE_OF_LOGS)
         failed = False
-        for log, decision in wanted[:share]:
-            failed = not await self._improve(log, decision) or failed
+        for log in wanted[:share]:
+            # Each change uses log servers, so the next one may choose others.
+            if log in self._logs and (decision := self._judge(log)):
+                failed = not await self._improve(log, decision) or failed
         return len(wanted) > share and not failed
 
     def _judge(self, log: LogId) -> ReconfigureLog | None:
@@ -113,8 +115,8 @@ class AutoImprovement:
         if chain is None or me is None or self._bifrost.seal_would_hang(chain.tail):
             return None
         logs, nodes = self._metadata.logs.value, self._metadata.nodes.value
-        full, dead = self._full_disks(), self._dead()
-        decision = judge_log(log, chain, logs.configuration, nodes, me, full, dead)
+        full, dead, use = self._full_disks(), self._dead(), self._bifrost.use_of_log_servers()
+        decision = judge_log(log, chain, logs.configuration, nodes, me, full, dead, use)
         return decision if isinstance(decision, ReconfigureLog) else None
 
     async def _improve(self, log: LogId, decision: ReconfigureLog) -> bool:

@@ -14,6 +14,7 @@ decides which node was first; the other nodes use its result.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import contextmanager
 from random import Random
@@ -46,7 +47,7 @@ from restate_node.protocol.log.chain import (
     Unchanged,
     next_index,
 )
-from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
+from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, Use, select_nodeset
 from restate_node.protocol.log.placement import missed_for_seal
 from restate_node.runtime.ports import Clock
 from restate_node.types.backoff import Backoff
@@ -130,6 +131,8 @@ class Bifrost:
         self._rng = rng
         self._append_backoff = append_backoff
         self._full_disks = full_disks
+        self._nodesets: dict[LogId, tuple[PlainNodeId, ...]] = {}
+        self._use = Counter[PlainNodeId]()
         self._hung_disks = hung_disks
         self._memory: dict[int, MemoryLoglet] = {}
         self._readers: WeakSet[LogReader] = WeakSet()
@@ -249,6 +252,10 @@ class Bifrost:
         if isinstance(tail, SealMarker):
             raise LogUnavailable(f"log {log} is sealed")
         return OpenSegment(tail.index, tail.base_lsn, self.loglet_of(tail))
+
+    def use_of_log_servers(self) -> Use:
+        """Counts the last nodeset that this node chose for each log, also before it is stored."""
+        return self._use
 
     def seal_would_hang(self, segment: Segment) -> bool:
         """Whether a seal needs a disk that hangs. The segment may still take appends, and half a
@@ -404,15 +411,17 @@ class Bifrost:
             own=me.id,
             full=self._full_disks(),
             dead=self._provider.dead,
+            use=self.use_of_log_servers(),
         )
         if request.nodeset:
-            return ReplicatedParams(
-                loglet, request.sequencer or me, replication, self._checked(request, replication)
-            )
+            choice = Nodeset(self._checked(request, replication))
         if isinstance(choice, CannotPlace):
             if request.replication is not None:
                 raise CannotReconfigure(choice.reason)
             raise LogUnavailable(choice.reason)
+        self._use.subtract(self._nodesets.get(log, ()))
+        self._use.update(choice.nodes)
+        self._nodesets[log] = choice.nodes
         return ReplicatedParams(loglet, request.sequencer or me, replication, choice.nodes)
 
     def _checked(

@@ -47,6 +47,9 @@ class FakeBifrost:
     def unix_ms(self) -> int:
         return 77
 
+    def use_of_log_servers(self) -> dict[int, int]:
+        return {}
+
     def seal_would_hang(self, _: object) -> bool:
         return False
 

@@ -1,28 +1,34 @@
 """Chooses the log servers for the next segment of a log.
 
     target = max(configured size, 2r - 1, r + 1), at most 128          r: copies
-    order  = own node, members of the previous nodeset, then by a hash of log and node
+    order  = own node, members of the previous nodeset, then the least used, in turn
 
 The writer's own node comes first, because a copy there needs no network. Previous members come
-next, because they already have the latest records. The hash spreads the logs over the cluster
-without counters. With zones or regions, every domain of the largest named scope provides the same
-number of members, or all that it has. So the loss of any domain has the same effect.
+next, because they already have the latest records. With zones or regions, every domain of the
+largest named scope provides the same number of members, or all that it has. So the loss of any
+domain has the same effect.
+
+Each writer spreads its own logs evenly, and the controller spreads the writers. A count of all logs
+would send all writers to the same log server at once. Among equally used log servers, the second
+writer of a location begins with the second log server of each location, and so on. Use only decides
+about new members, so it never moves a log.
 
 Candidates are log servers in storage state read-write, and of each host only the first in that
 order: a second one would write the same disk again. Those with a full disk are left out if the
 others can form a write quorum. Dead ones usually come back, so they may be members. They are left
 out if the segment would need them: it would stop the log, and no command could replace it.
 
-Invariants: the living members are a write quorum and an f-majority. The same input gives
-the same nodeset, also if that nodeset is passed as the previous one.
+Invariants: the living members are a write quorum and an f-majority. A nodeset that is passed as
+the previous one is chosen again, whatever the use.
 
 Used by all code that extends a chain, and by `protocol.log.placement`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import zip_longest
+from types import MappingProxyType
 from typing import TypeAlias
 
 import msgspec
@@ -32,7 +38,7 @@ from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import LogId, PlainNodeId, nodes_text
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.log.storage_rules import shared_hosts_text
-from restate_node.types.nodes import Node, NodesConfiguration, by_host
+from restate_node.types.nodes import Node, NodeLocation, NodesConfiguration, by_host
 
 NODESET_SIZE_MAX = 128
 """Maximum number of members."""
@@ -53,7 +59,11 @@ class CannotPlace(msgspec.Struct, frozen=True):
 
 
 NodesetChoice: TypeAlias = Nodeset | CannotPlace
-_Preference: TypeAlias = Callable[[Node], tuple[int, int]]
+_Preference: TypeAlias = Callable[[Node], tuple[int, ...]]
+
+Use: TypeAlias = Mapping[PlainNodeId, int]
+"""How many logs of one writer each log server has."""
+UNUSED: Use = MappingProxyType({})
 
 
 def select_nodeset(
@@ -67,13 +77,21 @@ def select_nodeset(
     excluded: Collection[PlainNodeId] = (),
     full: Collection[PlainNodeId] = (),
     dead: Collection[PlainNodeId] = (),
+    use: Use = UNUSED,
 ) -> NodesetChoice:
     """Choose the nodeset for the next segment of `log`. Size target 0 means the size that the
     replication needs. `full` are nodes whose disk is full.
     """
 
+    turns = _turns(nodes, own)
+
+    def preference(node: Node) -> tuple[int, ...]:
+        if node.id == own or node.id in previous:
+            return int(node.id != own), _hash(log, node.id)
+        return 2, use.get(node.id, 0), turns.get(node.id, 0), _hash(log, node.id)
+
     def select(without: Collection[PlainNodeId]) -> NodesetChoice:
-        return _select(log, replication, nodes, size_target, previous, own, {*excluded, *without})
+        return _select(replication, nodes, size_target, preference, {*excluded, *without})
 
     for avoided in (full, (*full, *dead), ()):
         choice = select(avoided)
@@ -97,13 +115,26 @@ def _works(
     return quorum.write_quorum(living) and quorum.f_majority(living).passed
 
 
+def _turns(nodes: NodesConfiguration, own: PlainNodeId | None) -> dict[PlainNodeId, int]:
+    """The order of the log servers in each location, from the writer's position in its own."""
+    locations: dict[NodeLocation, list[PlainNodeId]] = {}
+    for node in nodes.log_servers():
+        locations.setdefault(node.location, []).append(node.id)
+    first = next((ids.index(own) for ids in locations.values() if own and own in ids), None)
+    if first is None:
+        return {}
+    return {
+        node: (position - first) % len(ids)
+        for ids in locations.values()
+        for position, node in enumerate(ids)
+    }
+
+
 def _select(
-    log: LogId,
     replication: ReplicationProperty,
     nodes: NodesConfiguration,
     size_target: int,
-    previous: Collection[PlainNodeId],
-    own: PlainNodeId | None,
+    preference: _Preference,
     excluded: Collection[PlainNodeId],
 ) -> NodesetChoice:
     candidates = [
@@ -112,11 +143,6 @@ def _select(
         if node.storage_state.in_new_nodesets and node.id not in excluded
     ]
     target = nodeset_size(replication, size_target)
-
-    def preference(node: Node) -> tuple[int, int]:
-        rank = 0 if node.id == own else 1 if node.id in previous else 2
-        return rank, _hash(log, node.id)
-
     hosts = [min(members, key=preference) for members in by_host(candidates).values()]
     chosen = tuple(node.id for node in _choose(hosts, replication, target, preference))
     if NodesetChecker(chosen, nodes, replication).write_quorum(chosen):
@@ -151,7 +177,7 @@ def _choose(
     share = max(fair, replication.copies - factor + 1)
     smaller = [s for s in replication.scopes if s is not scope and s is not LocationScope.NODE]
     shares = [_spread(domain, smaller, preference)[:share] for domain in domains]
-    return _interleaved(shares)[:NODESET_SIZE_MAX]
+    return _interleaved(shares, preference)[:NODESET_SIZE_MAX]
 
 
 def _spread(
@@ -160,7 +186,7 @@ def _spread(
     """Order by preference. If a smaller scope is named, alternate between its domains."""
     if not scopes:
         return sorted(nodes, key=preference)
-    return _interleaved(_domains(nodes, scopes[0], preference))
+    return _interleaved(_domains(nodes, scopes[0], preference), preference)
 
 
 def _domains(
@@ -173,8 +199,10 @@ def _domains(
     return list(domains.values())
 
 
-def _interleaved(lists: Sequence[Sequence[Node]]) -> list[Node]:
-    return [node for turn in zip_longest(*lists) for node in turn if node is not None]
+def _interleaved(lists: Sequence[Sequence[Node]], preference: _Preference) -> list[Node]:
+    """The first node of each list, by preference, then the second of each, and so on."""
+    rows = zip_longest(*lists)
+    return [node for row in rows for node in sorted(filter(None, row), key=preference)]
 
 
 def _hash(log: LogId, node: PlainNodeId) -> int:

@@ -28,7 +28,7 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.disk_space import disks_blocking_log
-from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, select_nodeset
+from restate_node.protocol.log.nodesets import UNUSED, CannotPlace, Nodeset, Use, select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.log.chains import (
@@ -68,6 +68,7 @@ def judge_log(
     me: GenerationalNodeId,
     full: Collection[PlainNodeId] = (),
     dead: Collection[PlainNodeId] = (),
+    use: Use = UNUSED,
 ) -> LogDecision:
     """Check the tail of a log. `me` is this node, which leads the log's partition. `full` are nodes
     whose disk is full.
@@ -89,6 +90,7 @@ def judge_log(
         own=me.id,
         full=full,
         dead=dead,
+        use=use,
     )
     if isinstance(chosen, CannotPlace):
         return Keep(chosen.reason)

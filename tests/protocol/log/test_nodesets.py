@@ -122,6 +122,38 @@ def test_logs_spread_over_the_cluster() -> None:
     assert max(load.values()) < 1.5 * min(load.values())
 
 
+ZONES = ["r.a", "r.b", "r.c"]
+
+
+@pytest.mark.parametrize(
+    ("replication", "locations", "logs", "least", "most"),
+    [
+        ("{zone: 2}", ZONES * 3, 9, 3, 3),
+        ("{zone: 2}", ZONES * 3, 48, 15, 17),
+        ("{zone: 2}", sorted(ZONES * 3), 45, 15, 15),
+        ("{zone: 2}", ZONES * 8, 24, 3, 3),
+        ("{zone: 2}", ZONES * 17, 1020, 60, 60),
+        ("{node: 3, zone: 2}", ZONES * 4, 48, 24, 24),
+        ("2", [""] * 5, 25, 15, 15),
+        ("2", [""] * 9, 48, 15, 17),
+        ("3", [""] * 12, 24, 10, 10),
+    ],
+)
+def test_writers_spread_their_logs_evenly(
+    replication: str, locations: list[str], logs: int, least: int, most: int
+) -> None:
+    """Goal: all log servers have the same load, although no writer knows the choices of another.
+    Method: the nodes lead the logs in turn.
+    """
+    nodes, uses = cluster(*locations), [Counter[int]() for _ in locations]
+    for log in range(logs):
+        writer = log % len(locations)
+        uses[writer].update(chosen(log, replication, nodes, own=writer + 1, use=uses[writer]))
+    load = sum(uses, Counter[int]())
+    assert len(load) == len(locations)
+    assert least <= min(load.values()) <= max(load.values()) <= most
+
+
 @pytest.mark.parametrize(
     ("replication", "locations", "sizes"),
     [
@@ -158,18 +190,29 @@ def test_zones_give_equal_shares(
     ),
     st.integers(0, 10),
     st.integers(0, 6),
+    st.lists(st.integers(1, 10)),
 )
-def test_sound_and_stable(locations: list[str], replication: str, own: int, size: int) -> None:
+def test_sound_and_stable(
+    locations: list[str], replication: str, own: int, size: int, used: list[int]
+) -> None:
     """Goal: the result holds a quorum and is kept.
 
-    Method: any cluster; choose, then choose again.
+    Method: any cluster; choose, then choose again when the members are the most used.
     """
     nodes = cluster(*locations)
     parsed, log, me = ReplicationProperty.parse(replication), LogId(4), PlainNodeId(own)
-    first = select_nodeset(log, parsed, nodes, size_target=size, own=me)
+    first = select_nodeset(log, parsed, nodes, size_target=size, own=me, use=Counter(used))
     whole = NodesetChecker(nodes.nodes, nodes, parsed)
     assert isinstance(first, Nodeset) == whole.write_quorum(nodes.nodes)
     if isinstance(first, Nodeset):
-        again = select_nodeset(log, parsed, nodes, size_target=size, own=me, previous=first.nodes)
+        again = select_nodeset(
+            log,
+            parsed,
+            nodes,
+            size_target=size,
+            own=me,
+            previous=first.nodes,
+            use=Counter(first.nodes),
+        )
         assert isinstance(again, Nodeset)
         assert set(again.nodes) == set(first.nodes)
