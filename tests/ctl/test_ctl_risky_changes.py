@@ -43,7 +43,8 @@ TOO_FEW = RetireNodeResponse(steps=PLAN.steps, refusal="too few")
         ("2 --yes", [PLAN, TOO_FEW], 1, None, "too few. Repeat the command"),
         ("2 --yes", [Refusal(grpc.StatusCode.UNIMPLEMENTED, "")], 1, 0, "upgrade them"),
         ("9 --yes", [PLAN], 1, 0, "N9 was not found"),
-        ("1,2 --yes", [PLAN], 2, 0, "name one node"),
+        ("1 N2 --yes", [PLAN, PLAN, left(), PLAN, left()], 0, 4, "N1, N2 have been retired"),
+        ("1,9 --yes", [PLAN], 1, 0, "N9 was not found"),
     ],
 )
 def test_retire(

@@ -15,7 +15,8 @@ A dead log server becomes data-loss instead of read-only if an open segment cann
 The other members can then end that segment alone (`log.tail`).
 
 The further members of a host end with its first (`types.hosts`), so they retire with it. They take
-each step together, or their data would move from one to the other.
+each step together, or their data would move from one to the other. So do the nodes that an operator
+names in one command, such as those of a zone.
 
 Invariant: all data has its full replication on other nodes before the node is removed.
 
@@ -75,6 +76,8 @@ class Retirement:
     table: PartitionTable
     epochs: Mapping[PartitionId, EpochMetadata]
     dead: frozenset[PlainNodeId]
+    together: frozenset[PlainNodeId] = frozenset()
+    """Other nodes that retire at the same time."""
 
     def remaining(self) -> dict[Step, int]:
         """The steps that are left, in order, each with the number of things that it changes."""
@@ -93,8 +96,16 @@ class Retirement:
         return {step: count for step, count in counts.items() if count}
 
     def with_members(self) -> list[Retirement]:
-        """Those of the further members that the node runs, and then this one."""
-        return [*(replace(self, node=one) for one in self.nodes.further_members(self.node)), self]
+        """Those of all nodes that leave with this one, and then this one. Further members come
+        before the first member of their host.
+        """
+        named = [node for node in self.nodes.members() if node.id in self.together]
+        leaving = {
+            one.id: one
+            for node in (*named, self.node)
+            for one in (*self.nodes.further_members(node), node)
+        }
+        return [replace(self, node=one, together=frozenset(leaving)) for one in leaving.values()]
 
     def drained(self) -> Node:
         """The node in states in which it gets nothing new."""
@@ -137,9 +148,14 @@ class Retirement:
 
     # ------------------------------------------------------------ what must remain
 
+    def _leaving(self) -> frozenset[PlainNodeId]:
+        named = self.together | {self.node.id}
+        firsts = (node for node in self.nodes.members() if node.id in named)
+        return named.union(one.id for node in firsts for one in self.nodes.further_members(node))
+
     def _others(self) -> list[Node]:
         """The living nodes that stay."""
-        absent = self.dead | {one.id for one in (self.node, *self.nodes.further_members(self.node))}
+        absent = self.dead | self._leaving()
         return [node for node in self.nodes.members() if node.id not in absent]
 
     def _shortages(self) -> Iterator[str]:

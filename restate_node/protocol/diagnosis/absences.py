@@ -38,13 +38,37 @@ def unresponsive(situation: Situation) -> Iterator[Finding]:
 def _silent(
     code: Code, situation: Situation, nodes: Collection[PlainNodeId], state: str, action: str
 ) -> Finding:
+    what, gone = f"{situation.named(nodes)} {state}", set(nodes)
+    then = f"If {by_number(nodes, 'it is', 'they are')} gone for good, run"
+    if zones := _silent_zones(situation, nodes):
+        gone = gone.union(*zones.values())
+        it, is_ = by_number(zones, "it", "them"), by_number(zones, "is", "are")
+        whole = f"whole {by_number(zones, 'zone', 'zones')} {listed(zones)} {is_} down"
+        what = f"The {whole}. {what}"
+        action = f"Bring {it} back, and the nodes catch up by themselves."
+        then = "If they are gone for good, start new nodes with the same roles, and then run"
     return code.finding(
         situation.severity,
         node_ids(nodes),
-        f"{situation.named(nodes)} {state}: {situation.effect}.",
+        f"{what}: {situation.effect}.",
         (*(_silence(situation, node) for node in sorted(nodes)), *situation.symptoms()),
-        _without(situation, nodes, action),
+        _without(situation, gone, action, then),
     )
+
+
+def _silent_zones(
+    situation: Situation, nodes: Collection[PlainNodeId]
+) -> dict[str, set[PlainNodeId]]:
+    """The zones of these nodes in which no node answers. A single host is reported as a host."""
+    zones: dict[str, set[PlainNodeId]] = {}
+    for node, member in situation.members.items():
+        zones.setdefault(str(member.location), set()).add(node)
+    return {
+        name: zone
+        for name, zone in sorted(zones.items())
+        if name and zone <= situation.silent.keys() and not zone.isdisjoint(nodes)
+        if situation.host_count(zone) > 1
+    }
 
 
 def _silence(situation: Situation, node: PlainNodeId) -> str:
@@ -54,14 +78,19 @@ def _silence(situation: Situation, node: PlainNodeId) -> str:
     return f"N{node} at {situation.members[node].address}: {situation.silent[node].reason}{last}"
 
 
-def _without(situation: Situation, nodes: Collection[PlainNodeId], action: str) -> Remedy:
+def _without(
+    situation: Situation, nodes: Collection[PlainNodeId], action: str, then: str
+) -> Remedy:
     """The action, and how to continue if the nodes never return."""
-    gone = f"{action} If {by_number(nodes, 'it is', 'they are')} gone for good, run"
     voting = situation.voting.intersection(situation.voters)
     if not situation.outage.metadata:
-        return Remedy(gone, f"restatectl nodes retire N{min(nodes)}", RETIREMENT_RISK)
+        firsts = {node: min(situation.hosts[situation.members[node].host]) for node in nodes}
+        named = node_ids(first if first in nodes else node for node, first in firsts.items())
+        command = f"restatectl nodes retire {' '.join(named)}"
+        return Remedy(f"{action} {then}", command, RETIREMENT_RISK)
     if voting and 2 * len(voting) <= len(situation.voters):
         risk = "It only shows what may be lost. With `--accept-loss` that cannot be undone."
+        gone = f"{action} If {by_number(nodes, 'it is', 'they are')} gone for good, run"
         return Remedy(gone, f"restatectl metadata-server recover --from N{min(voting)}", risk)
     return Remedy(f"{action} Then run", WAIT)
 

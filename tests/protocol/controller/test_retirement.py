@@ -89,3 +89,11 @@ def test_refusals(retirement: Retirement, text: str | None) -> None:
     """Goal: all that must remain is checked before the first step. Method: a table."""
     refusal = retirement.refusal()
     assert refusal is None if text is None else text in refusal
+
+
+def test_nodes_that_retire_together_do_not_count_on_each_other() -> None:
+    """Goal: a command is refused before its first step. Method: two of three, with two copies."""
+    leaving = of_first(together=frozenset({2})).with_members()
+    assert [one.node.id for one in leaving] == [2, 1]
+    assert all("too few living log servers" in one.refusal() for one in leaving)
+    assert of_first().refusal() is None

@@ -22,6 +22,7 @@ from restate_node.types.nodes import (
     MEMBER_ROLES,
     MetadataServerState,
     Node,
+    NodeLocation,
     Role,
     StorageState,
     WorkerState,
@@ -418,6 +419,37 @@ def test_failures_count_hosts() -> None:
     (finding,) = judge(changed([with_member, copies(2, (1, 3, 4))])).findings
     assert "the loss of one host would stop 3 logs" in finding.summary
     assert finding.subjects == ("N1", "N3")
+
+
+def in_zones(facts: ClusterFacts) -> ClusterFacts:
+    """Each node is in a zone of its own, and N4 is another host in that of N3."""
+    facts = member(4, name="n4")(with_member(facts))
+    for number, zone in enumerate("abcc", start=1):
+        facts = member(number, location=NodeLocation("eu", zone))(facts)
+    return replace(facts, nodes=(*facts.nodes[:3], f.NodeFacts("n4")))
+
+
+@pytest.mark.parametrize(
+    ("refused", "timed_out", "is_zone", "retired"),
+    [
+        ((3, 4), (), True, "N3 N4"),
+        ((), (3, 4), True, "N3 N4"),
+        ((3,), (4,), True, "N3 N4"),
+        ((3,), (), False, "N3"),
+    ],
+)
+def test_a_whole_zone_is_named(
+    refused: tuple[int, ...], timed_out: tuple[int, ...], is_zone: bool, retired: str
+) -> None:
+    """Goal: the remedy replaces the zone, however its nodes fail. Method: table."""
+    facts = changed([in_zones, N1_TAKES_OVER, silent(*refused, *timed_out)])
+    silences = [f.Silence(f"n{n}", "a reason", n in refused) for n in (*refused, *timed_out)]
+    findings = judge(replace(facts, silences=tuple(silences))).findings
+    assert len(findings) == bool(refused) + bool(timed_out)
+    for finding in findings:
+        assert finding.summary.startswith("The whole zone eu.c is down. ") == is_zone
+        assert ("start new nodes" in finding.remedy.action) == is_zone
+        assert finding.remedy.command == f"restatectl nodes retire {retired}"
 
 
 def test_each_code_has_a_row() -> None:

@@ -1,4 +1,4 @@
-"""`restatectl nodes retire`: moves everything off a node, and removes it.
+"""`restatectl nodes retire`: moves everything off nodes, and removes them.
 
     RetireNode as a dry run ─▶ question ─▶ RetireNode again and again ─▶ no step is left
 
@@ -9,6 +9,7 @@ the progress.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 import typer
@@ -16,7 +17,7 @@ import typer
 from restate_node.ctl.arguments import DryRun
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.node_lists import known_nodes, parse_node
+from restate_node.ctl.node_lists import known_nodes, parse_nodes
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
@@ -44,7 +45,7 @@ STEPS: Final = {
 @command(app, "retire")
 async def retire(
     session: Session,
-    node: Annotated[str, typer.Argument(metavar="NODE", help="The node: 3 or N3.")],
+    nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help="The nodes: 3 or N3.")],
     dry_run: DryRun = False,
     timeout: Annotated[
         int, typer.Option(min=1, metavar="SECONDS", help="How long to wait for all steps.")
@@ -54,28 +55,30 @@ async def retire(
 
     The node may be running or gone. The command changes nothing if too few living nodes would
     remain. You can interrupt it and run it again. A running node stops when it has been removed.
-    The first member of a host retires with all its further members.
+    The first member of a host retires with all its further members. Several nodes retire together,
+    so that nothing moves from one of them to another.
 
     Examples:
       restatectl nodes retire N1 --dry-run
       restatectl nodes retire N1
+      restatectl nodes retire N3 N6 N9
 
     JSON:
       {"node", "outcome", "steps": [{"name", "count"}], "warnings": […]}; outcome is retired,
        already-removed or dry-run
     """
-    number = parse_node(node)
-    name, configuration = plain_text(number), await session.cluster.nodes_configuration()
-    if not configuration.is_tombstone(number):
-        known_nodes([number], configuration)
-    plan = await _ask(session, number, dry_run=True)
+    numbers, configuration = parse_nodes(nodes), await session.cluster.nodes_configuration()
+    found = known_nodes([n for n in numbers if not configuration.is_tombstone(n)], configuration)
+    numbers = [node.id for node in found] or numbers
+    name, has = ", ".join(map(plain_text, numbers)), "has" if len(numbers) == 1 else "have"
+    plan = await _ask(session, numbers, dry_run=True)
     if plan.HasField("refusal"):
         raise CtlError(f"{plan.refusal}. Nothing was changed")
     if not plan.steps:
-        return _report(name, "already-removed", plan, f"{name} has been removed already")
-    found = configuration.node(number)
-    further = [one.id for one in configuration.further_members(found)] if found else []
-    also = f", with its further members {nodes_text(further)}," if further else ""
+        return _report(name, "already-removed", plan, f"{name} {has} been removed already")
+    further = [one.id for node in found for one in configuration.further_members(node)]
+    its = "its" if len(numbers) == 1 else "their"
+    also = f", with {its} further members {nodes_text(further)}," if further else ""
     lines = (
         f"Retiring {name}{also} takes these steps:",
         *(f"  {_step_text(step)}" for step in plan.steps),
@@ -85,19 +88,20 @@ async def retire(
         return _report(name, "dry-run", plan, *lines, "Dry run: nothing was changed.")
     session.show(*lines)
     session.require(f"Retire {name} permanently?")
-    bar = ProgressBar()
+    bar, deadline = ProgressBar(), _now() + timeout
     try:
-        await _to_its_end(session, number, _now() + timeout, bar)
+        for first in range(len(numbers)):  # An admin node of release 0.3.0 retires only the first.
+            await _to_its_end(session, numbers[first:], deadline, bar)
     finally:
         bar.clear()
-    return _report(name, "retired", plan, f"✅ {name} has been retired")
+    return _report(name, "retired", plan, f"✅ {name} {has} been retired")
 
 
 async def _to_its_end(
-    session: Session, node: PlainNodeId, deadline: float, bar: ProgressBar
+    session: Session, nodes: Sequence[PlainNodeId], deadline: float, bar: ProgressBar
 ) -> None:
     totals: dict[str, int] = {}
-    while steps := (await _ask_patiently(session, node)).steps:
+    while steps := (await _ask_patiently(session, nodes)).steps:
         step = steps[0]
         if step.name not in totals:
             bar.clear()
@@ -106,17 +110,17 @@ async def _to_its_end(
         bar.draw(bar_line(" ", total - step.count, total))
         if _now() > deadline:
             raise CtlError(
-                f"N{node} has not retired yet, and waits at: {_step_text(step)}. `restatectl "
+                f"N{nodes[0]} has not retired yet, and waits at: {_step_text(step)}. `restatectl "
                 "status` and `restatectl why` show the cause; repeat the command to continue"
             )
         await asyncio.sleep(LOOK_AGAIN_S)
 
 
-async def _ask_patiently(session: Session, node: PlainNodeId) -> RetireNodeResponse:
+async def _ask_patiently(session: Session, nodes: Sequence[PlainNodeId]) -> RetireNodeResponse:
     deadline = _now() + TROUBLE_S_MAX
     while True:
         try:
-            answer = await _ask(session, node, dry_run=False)
+            answer = await _ask(session, nodes, dry_run=False)
             if not answer.HasField("refusal"):
                 return answer
             trouble = answer.refusal
@@ -128,8 +132,10 @@ async def _ask_patiently(session: Session, node: PlainNodeId) -> RetireNodeRespo
         await asyncio.sleep(LOOK_AGAIN_S)
 
 
-async def _ask(session: Session, node: PlainNodeId, *, dry_run: bool) -> RetireNodeResponse:
-    request = RetireNodeRequest(node=node, dry_run=dry_run)
+async def _ask(
+    session: Session, nodes: Sequence[PlainNodeId], *, dry_run: bool
+) -> RetireNodeResponse:
+    request = RetireNodeRequest(node=nodes[0], together=nodes[1:], dry_run=dry_run)
     answer = await session.cluster.try_if_supported(OperatorSvc.RetireNode, request, Role.ADMIN)
     if answer is None:
         raise CtlError("the admin nodes run a release that cannot retire nodes: upgrade them")

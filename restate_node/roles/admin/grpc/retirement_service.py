@@ -7,7 +7,7 @@ the service keeps no state, and the caller may repeat its call at any admin node
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, assert_never
 
@@ -67,7 +67,9 @@ class RetirementService:
 
     async def retire_node(self, request: messages.RetireNodeRequest) -> messages.RetireNodeResponse:
         with as_status(StatusCode.INTERNAL, MetadataError, CodecError, LogError):
-            retirement = await self._read(PlainNodeId(request.node))
+            retirement = await self._read(
+                [PlainNodeId(n) for n in (request.node, *request.together)]
+            )
             if retirement is None:
                 return messages.RetireNodeResponse()
             leaving = retirement.with_members()
@@ -79,21 +81,26 @@ class RetirementService:
         return messages.RetireNodeResponse(
             steps=[messages.RetirementStep(name=s.value, count=n) for s, (_, n) in steps.items()],
             refusal=refusal,
-            warnings=() if refusal else retirement.warnings(),
+            warnings=()
+            if refusal
+            else dict.fromkeys(text for one in leaving for text in one.warnings()),
         )
 
-    async def _read(self, number: PlainNodeId) -> Retirement | None:
-        """None if the node has been removed."""
+    async def _read(self, numbers: Sequence[PlainNodeId]) -> Retirement | None:
+        """None if all these nodes have been removed."""
         if (stored := await self._store.get(KEY_OF[_NODES])) is not None:
             self._metadata.install_blob(_NODES, stored.data)
         nodes, table = self._metadata.nodes.value, self._metadata.partition_table.value
-        if nodes.is_tombstone(number):
+        members = {node.id: node for node in nodes.members()}
+        left = [number for number in numbers if not nodes.is_tombstone(number)]
+        if not left:
             return None
-        if (node := nodes.node(number)) is None:
-            raise invalid_argument(f"N{number} is not a member of the cluster")
+        if unknown := [number for number in left if number not in members]:
+            raise invalid_argument(f"N{unknown[0]} is not a member of the cluster")
         epochs = await read_epochs(self._store, table.partitions)
         logs = await self._bifrost.chains()
-        return Retirement(node, nodes, logs, table, epochs, dead_in(self._liveness.states.value))
+        dead = dead_in(self._liveness.states.value)
+        return Retirement(members[left[0]], nodes, logs, table, epochs, dead, frozenset(left[1:]))
 
     async def _take(self, step: Step, retirement: Retirement) -> None:
         node = retirement.node
