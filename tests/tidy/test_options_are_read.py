@@ -27,12 +27,14 @@ LIVE_READERS = {
     # They get the options from `LiveSettings.follow` or `part`.
     "node/serving/ingress_api.py": ("ingress.", "worker.invoker.concurrent-invocations-limit"),
     "node/log_setup.py": ("log-filter",),
+    "node/embedded/process.py": ("log-filter",),
     "node/serving/http_ports.py": ("admin.concurrent-api-requests-limit",),
     "node/start_roles.py": ("worker.invoker.concurrent-invocations-limit",),
     "runtime/real/services/transport.py": ("worker.invoker.concurrent-invocations-limit",),
     "runtime/real/sockets/certificates.py": ("tls.",),
     "types/execution/schema.py": ("default-", "worker.invoker.inactivity", "worker.invoker.abort"),
     # They read the live value at each use, and their waits end when it changes, or within seconds.
+    "node/embedded/links.py": ("ingress.concurrent-api-requests-limit",),
     "roles/admin/rest/views.py": ("default-retry-policy.",),
     "roles/http_ingress/ingestion.py": ("ingress.ingestion-api.",),
     "roles/worker/backup/": ("backup.",),
