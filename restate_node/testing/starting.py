@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from contextvars import Context, copy_context
+from contextvars import Context
 from dataclasses import dataclass
-from importlib import import_module
 from typing import Any, Final, TypeVar
 
 from restate_node.runtime.ports import Clock
@@ -19,7 +17,7 @@ from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.simulated.streams import Streams
-from restate_node.runtime.simulated.substitution import Substitution, substituted
+from restate_node.runtime.simulated.substitution import substituted
 from restate_node.testing import sdk_clock
 from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.embedded import Cluster, ClusterOptions, Parts
@@ -30,6 +28,7 @@ from restate_node.testing.machines import (
     Surroundings,
     node_options,
 )
+from restate_node.testing.threads import LibraryThreads
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.testing.waits import Waits
 from restate_node.types.options.node import NodeOptions
@@ -113,7 +112,7 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
     clock = SimClock(loop, 0, START_UNIX_MS)
     services = SimServices(loop, streams.stream("services"), tracer=loop.trace)
     network = SimNetwork(loop, streams.stream("network"), tracer=loop.trace)
-    waits = Waits()
+    waits, threads = Waits(), LibraryThreads(loop)
     test = current_incarnation.get()
     parts = _parts(options, loop, VirtualSurroundings(clock, services), network, services, streams)
     if test is not None:
@@ -124,14 +123,14 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
         clock,
         waits,
         parts.users,
-        lambda: parts.machines.is_at_rest,
+        lambda: parts.machines.is_at_rest and not threads.are_busy,
         lambda: restate.activity,
     )
     restate.begin(time, None)
     patches = [
         *waits.substitutions(),
         *sdk_clock.substitutions(time.unix_ms),
-        *_without_threads(loop),
+        *threads.substitutions(),
     ]
     with substituted(patches), _logs(parts):
         await restate.start_all()
@@ -147,20 +146,6 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
         finally:
             moving.cancel()
             _end(loop, parts)
-
-
-def _without_threads(loop: SimLoop) -> list[Substitution]:
-    """anyio has threads of its own, for which virtual time would not wait. Their jobs go to the
-    executor of the loop instead. Pydantic AI runs synchronous tools that way.
-    """
-    if "anyio" not in sys.modules:
-        return []
-
-    async def run_on_loop(job: Callable[..., T], arguments: Iterable[Any], **_: object) -> T:
-        return await loop.run_in_executor(None, copy_context().run, job, *arguments)
-
-    backend = import_module("anyio._backends._asyncio").AsyncIOBackend
-    return [Substitution(backend, "run_sync_in_worker_thread", lambda _: run_on_loop)]
 
 
 def _end(loop: SimLoop, parts: Parts) -> None:

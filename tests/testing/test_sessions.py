@@ -133,6 +133,15 @@ async def test_a_session_keeps_its_rows(restate: Cluster, tries: Counter[str]) -
     assert await restate.call("Notes/one/add", "second") == 2
 
 
+async def test_time_waits_for_the_database(restate: Cluster) -> None:
+    """Goal: time does not jump over the SDK's thread. Method: the first query of ten sessions."""
+    await restate.register(application(Counter()))
+    leaps = restate.time.leaps
+    for key in range(10):
+        assert await restate.call(f"Notes/{key}/add", "first") == 1
+    assert restate.time.leaps == leaps
+
+
 @pytest.mark.parametrize("scope", [None, "acme"])
 @pytest.mark.parametrize(
     "target",

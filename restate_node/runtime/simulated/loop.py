@@ -341,8 +341,8 @@ class SimLoop(NoMachine):
         self._wake_timers()
         if not self._ready:
             self._advance()
-        batch = list(self._ready)
-        self._ready.clear()
+        # One by one, because the thread of a library in a user's test may add a callback meanwhile.
+        batch = [self._ready.popleft() for _ in range(len(self._ready))]
         if len(batch) > 1:
             self._order.shuffle(batch)
         self._count_turn()

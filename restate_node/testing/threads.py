@@ -1,0 +1,60 @@
+"""Keeps virtual time from passing the threads that libraries start by themselves.
+
+The jobs of anyio's threads go to the executor of the loop instead; Pydantic AI runs synchronous
+tools that way. The database of the SDK's sessions has a native thread that cannot be replaced, so
+time does not jump while a handler waits for it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import copy_context
+from importlib import import_module
+from typing import Any, TypeVar
+
+from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
+from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.runtime.simulated.substitution import Original, Substitution, around, replaced
+
+T = TypeVar("T")
+
+
+class LibraryThreads:
+    """The threads of the libraries that are loaded."""
+
+    def __init__(self, loop: SimLoop) -> None:
+        self._loop = loop
+        self._waiting: list[Incarnation | None] = []
+        """The process of each open request to a database."""
+
+    @property
+    def are_busy(self) -> bool:
+        return any(process is None or process.alive for process in self._waiting)
+
+    def substitutions(self) -> Iterator[Substitution]:
+        if "anyio" in sys.modules:
+            backend = import_module("anyio._backends._asyncio").AsyncIOBackend
+            yield replaced(backend, "run_sync_in_worker_thread", self._run_on_loop)
+        if "restate" in sys.modules and (database := _sessions_database()) is not None:
+            yield around(database, "_settled", self._await_database)
+
+    async def _run_on_loop(self, job: Callable[..., T], arguments: Iterable[Any], **_: object) -> T:
+        return await self._loop.run_in_executor(None, copy_context().run, job, *arguments)
+
+    async def _await_database(self, settled: Original, answer: object) -> Any:
+        process = current_incarnation.get()
+        self._waiting.append(process)
+        try:
+            return await settled(answer)
+        finally:
+            self._waiting.remove(process)
+
+
+def _sessions_database() -> object | None:
+    """The SDK's module, if this release has it. A test may import it later, so this does it now."""
+    try:
+        database = import_module("restate.sessions._database")
+    except ImportError:
+        return None
+    return database if hasattr(database, "_settled") else None
