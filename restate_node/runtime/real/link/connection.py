@@ -23,9 +23,11 @@ from restate_node.runtime.real.link.stream import FrameKind, LinkStream
 FRAME_HEAD: Final = Struct("<BqI")
 PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Only heads can be larger than a window."""
+READ_BYTES: Final = 256 * 1024
+"""The size of a link's buffer. Without one, asyncio maps as much new memory for each read."""
 
 
-class LinkConnection(asyncio.Protocol):
+class LinkConnection(asyncio.BufferedProtocol):
     """One end of a link."""
 
     def __init__(self, serve: Callable[[LinkConnection, LinkStream], None]) -> None:
@@ -34,6 +36,7 @@ class LinkConnection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._outgoing: list[bytes] = []
+        self._buffer = memoryview(bytearray(READ_BYTES))
         self._incomplete = b""
         self._opened_count = 0
         self.asked: dict[int, LinkStream] = {}
@@ -85,13 +88,16 @@ class LinkConnection(asyncio.Protocol):
             stream.take(kind, payload)
             self._serve(self, stream)
 
-    # ------------------------------------------------------------ asyncio.Protocol
+    # ------------------------------------------------------------ asyncio.BufferedProtocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
 
-    def data_received(self, data: bytes) -> None:
-        data, position = self._incomplete + data, 0
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        data, position = self._incomplete + self._buffer[:nbytes], 0
         try:
             while len(data) - position >= FRAME_HEAD.size:
                 kind, number, length = FRAME_HEAD.unpack_from(data, position)
