@@ -32,6 +32,7 @@ NOUNS: Final = {
     "metadata-server": "The servers of the metadata store (alias: ms)",
     "replicated-loglet": "Log servers and single loglets",
     "snapshots": "Snapshots of partitions",
+    "deployments": "Check new code against open invocations, and move them to it",
     "schedules": "Handlers that the cluster calls at certain times",
     "invocations": "Find calls of handlers, and act on one or on many",
     "storage": "The databases on the disks of the nodes",

@@ -66,6 +66,8 @@ class EndpointAddress(msgspec.Struct, frozen=True, cache_hash=True):
     """The role with which a function is called; None uses the node's own permissions."""
     unpacks_zstd: bool = False
     """A function that takes compressed requests, and may compress its responses."""
+    is_for_checks: bool = False
+    """Such exchanges share no connection with calls."""
 
 
 def address_of(deployment: registered.Deployment) -> EndpointAddress:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from restate_node.testing.client import Invocation, InvocationStatus
     from restate_node.testing.embedded import Cluster
     from restate_node.testing.errors import (
+        DoesNotFit,
         HandlerFailed,
         NotEnded,
         NotFound,
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Application",
     "Cluster",
+    "DoesNotFit",
     "HandlerFailed",
     "Invocation",
     "InvocationStatus",

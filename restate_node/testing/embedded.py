@@ -17,6 +17,8 @@ from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
+from os import PathLike
 from typing import Final
 
 from restate_node.node.node import Node
@@ -29,9 +31,17 @@ from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing.applications import Application
 from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.client import Ask, Client, InvocationStatus, Reply
-from restate_node.testing.errors import NotPossible, NotRegistered, StartFailed, Stuck, TestingError
+from restate_node.testing.errors import (
+    DoesNotFit,
+    NotPossible,
+    NotRegistered,
+    StartFailed,
+    Stuck,
+    TestingError,
+)
 from restate_node.testing.machines import Machines
 from restate_node.testing.payloads import Payloads
+from restate_node.testing.replays import journals_in, misfit_line, misfit_of
 from restate_node.testing.tracebacks import Tracebacks
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.types.execution.attempts import ErrorCode
@@ -45,6 +55,7 @@ PARTITIONS_MAX: Final = 64
 LOOK_S: Final = 0.02
 START_S_MAX: Final = 60.0
 SETTLE_S_MAX: Final = 120.0
+REPLAY_S_MAX: Final = 60.0
 LOG_LINES_MAX: Final = 1000
 KNOWN_LOOKS_MAX: Final = 100
 FAILURE_CHARACTERS_MAX: Final = 300
@@ -177,6 +188,22 @@ class Cluster(Client):
         if self._time is not None:
             raise NotPossible("there are no sockets in virtual time: register an ASGI application")
         await self._register(uri, use_http_11=use_http_11)
+
+    async def replay(self, path: str | PathLike[str]) -> None:
+        """Replay the journals of `restatectl invocations export` against the registered code. No
+        step runs. Raises DoesNotFit, and NotPossible for a file that cannot be replayed.
+        """
+        timeout_s = None if self._time is None else REPLAY_S_MAX  # A breakpoint may take long.
+        lines: list[str] = []
+        for journal in journals_in(path):
+            misfit = await self._ask(partial(misfit_of, journal=journal, timeout_s=timeout_s))
+            if misfit is not None:
+                lines.append(misfit_line(journal, misfit))
+        if lines:
+            error = DoesNotFit(lines[0])
+            for line in lines[1:]:
+                error.add_note(line)
+            raise error
 
     # ------------------------------------------------------------ faults
 

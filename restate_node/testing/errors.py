@@ -45,3 +45,7 @@ class NotEnded(TestingError):
 
 class NotFound(TestingError):
     """The invocation does not exist, or is no longer kept."""
+
+
+class DoesNotFit(TestingError):
+    """The code departs from a replayed journal. Further journals that do not fit are its notes."""

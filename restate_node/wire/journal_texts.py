@@ -62,7 +62,7 @@ _NO_SPAN: Final = {
     "cause": None,
 }
 """Calls carry no trace; tools insist on the field."""
-_CREDENTIALS: Final = frozenset(("authorization", "proxy-authorization", "cookie"))
+CREDENTIALS: Final = frozenset(("authorization", "proxy-authorization", "cookie"))
 STEP_BYTES: Final = 64 * 1024
 """Bytes of a payload per step. Each byte becomes a number in the text, which takes 35 ns."""
 _GAP: Final = "\0"
@@ -260,7 +260,7 @@ def _call(entry: Entry, short: str, call: does.Call, called: Called) -> EntryTex
 def shown_headers(headers: Iterable[Header]) -> list[dict[str, str]]:
     """The headers with credentials hidden: only handlers may see those."""
     shown = (
-        (header.name, HIDDEN if header.name.lower() in _CREDENTIALS else header.value)
+        (header.name, HIDDEN if header.name.lower() in CREDENTIALS else header.value)
         for header in headers
     )
     return [{"name": name, "value": value} for name, value in shown]

@@ -7,9 +7,11 @@ from urllib.parse import urlsplit
 from restate_node import RESTATE_VERSION, __version__
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
+from restate_node.node.replays import replay_checks
 from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.grpc.deployment_service import DeploymentService
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.invocation_control import InvocationControl
@@ -19,6 +21,7 @@ from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
 from restate_node.roles.admin.rest.cluster import About
 from restate_node.roles.admin.rest.invocations import Invocations
+from restate_node.roles.admin.rest.replays import ReplayRoutes
 from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
@@ -36,14 +39,7 @@ def admin_api(node: Node) -> AsgiApplication:
     """The admin API of a node that is ready."""
     assert node.ports.services is not None, "an admin node can call services"
     ingress = node.options.ingress.advertised_address
-    registry = SchemaRegistry(
-        node.cache,
-        node.client,
-        node.ports.services,
-        node.clock,
-        node.ports.stream(),
-        node.synchronize,
-    )
+    registry = _registry(node)
     return AdminApplication(
         AdminSources(
             about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
@@ -55,6 +51,7 @@ def admin_api(node: Node) -> AsgiApplication:
             patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
             controls=_controls(node),
             schedules=schedule_control(node, node.ports.stream()),
+            replays=ReplayRoutes(replay_checks(node), _controls(node)),
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
@@ -95,6 +92,18 @@ def invocation_service(node: Node) -> InvocationService:
 
     invocations = Invocations(_controls(node), node.cache.schema)
     return InvocationService(_query_engine(node), invocations, operator)
+
+
+def deployment_service(node: Node) -> DeploymentService:
+    """The part of the admin API that `restatectl deployments` uses."""
+    return DeploymentService(replay_checks(node), _registry(node))
+
+
+def _registry(node: Node) -> SchemaRegistry:
+    services = node.ports.services
+    assert services is not None, "an admin node can call services"
+    rng = node.ports.stream()
+    return SchemaRegistry(node.cache, node.client, services, node.clock, rng, node.synchronize)
 
 
 def _controls(node: Node) -> InvocationControl:

@@ -96,13 +96,19 @@ class ControlAudit:
         return call == last and now_s - at_s < POLL_PAUSE_S_MAX
 
 
-class _Named(msgspec.Struct):
-    name: str
+class _Names(msgspec.Struct):
+    """The fields of JSON documents that say what a change concerns."""
+
+    name: str | None = None
+    uri: str | None = None
+    arn: str | None = None
+    deployment: str | None = None
+    to: str | None = None
 
 
 def _fields(message: Message, prefix: str = "") -> Iterator[str]:
     """`name=value` for the numbers and names of a request, also if they are 0. Bytes are payloads:
-    of a JSON document, only its name is shown. URLs lose their credentials.
+    of a JSON document, only its names are shown. URLs lose their credentials.
     """
     if prefix.count(".") >= DEPTH_MAX:
         return
@@ -115,11 +121,12 @@ def _fields(message: Message, prefix: str = "") -> Iterator[str]:
                 yield from _fields(value, f"{prefix}{field.name}.")
             elif isinstance(value, bytes):
                 if field.name == "json":
-                    yield from _name_in(value)
+                    yield from _names_in(value)
             elif value is not False and value != "" and not _SECRET.search(field.name):
                 yield f"{prefix}{field.name}={without_credentials(str(value))}"
 
 
-def _name_in(document: bytes) -> Iterator[str]:
+def _names_in(document: bytes) -> Iterator[str]:
     with suppress(*UNDECODABLE):
-        yield f"name={msgspec.json.decode(document, type=_Named).name}"
+        names = msgspec.structs.asdict(msgspec.json.decode(document, type=_Names))
+        yield from (f"{key}={without_credentials(text)}" for key, text in names.items() if text)

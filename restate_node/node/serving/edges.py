@@ -20,6 +20,7 @@ from restate_node.node.serving.metrics import registry_of
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
+from restate_node.roles.admin.grpc.deployment_service import DeploymentService
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.grpc.log_reading import LogReading
@@ -61,6 +62,7 @@ from restate_node.wire.pb.backup_pb2 import Report, RestoreRequest
 from restate_node.wire.pb.methods import BackupSvc as BackupMethods
 from restate_node.wire.pb.methods import (
     ClusterCtrlSvc,
+    DeploymentsSvc,
     DiagnosisSvc,
     InvocationsSvc,
     MetadataProxySvc,
@@ -84,6 +86,11 @@ TIMEOUTS_MS: Final[Mapping[object, int]] = {
     # Longer than the limit of a query, so that the client gets the error of the query.
     ClusterCtrlSvc.Query: 90_000,
     InvocationsSvc.Query: 90_000,
+    DeploymentsSvc.Check: LONG_TIMEOUT_MS,
+    DeploymentsSvc.Move: LONG_TIMEOUT_MS,
+    DeploymentsSvc.Point: LONG_TIMEOUT_MS,
+    DeploymentsSvc.List: LONG_TIMEOUT_MS,
+    DeploymentsSvc.Export: LONG_TIMEOUT_MS,
     InvocationsSvc.Act: LONG_TIMEOUT_MS,
     # For one snapshot or partition. The client sees the progress, and can disconnect.
     OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
@@ -166,6 +173,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         rows += _late(ClusterCtrlSvc, QueryService, lambda: _admin(node).query_service)
         rows += _late(OperatorSvc, RetirementService, lambda: _admin(node).retirements)
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
+        rows += _late(DeploymentsSvc, DeploymentService, lambda: _deployments(node))
         rows += _late(InvocationsSvc, InvocationService, lambda: _invocations(node))
         rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
     return rows
@@ -256,6 +264,13 @@ def _integrity(node: Node) -> IntegritySvc:
 
 def _reasons(node: Node) -> InvocationReasons:
     return InvocationReasons(_running(node).calls, node.cache.schema)
+
+
+def _deployments(node: Node) -> DeploymentService:
+    from restate_node.node.serving.admin_api import deployment_service  # not before it is needed
+
+    _running(node)
+    return deployment_service(node)
 
 
 def _invocations(node: Node) -> InvocationService:

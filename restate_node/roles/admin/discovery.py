@@ -74,6 +74,14 @@ class DeploymentAddress:
         return TransportVersion.HTTP_1_1 if is_old else TransportVersion.NEGOTIATED
 
 
+def address_of_deployment(known: Deployment) -> DeploymentAddress:
+    """How a registered deployment is asked."""
+    use_http_11 = known.http_version is HttpVersion.HTTP_11 and not known.is_function
+    return DeploymentAddress(
+        known.uri, use_http_11, known.additional_headers, known.assume_role_arn
+    )
+
+
 async def discover(
     transport: ServiceTransport, address: DeploymentAddress, cluster_name: str | None = None
 ) -> Deployment:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from http import HTTPStatus
 from itertools import count
@@ -126,6 +127,15 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         """Schedules in the order of their names, from that name on."""
         found = await self._read(first, PAGE_ROWS_MAX)
         return SchedulePage([view_of(record) for record in found.records], found.following)
+
+    async def all(self) -> AsyncIterator[ScheduleView]:
+        """All schedules, read page by page."""
+        first = ""
+        while first is not None:
+            page = await self.page(first)
+            for view in page.schedules:
+                yield view
+            first = page.next
 
     async def get(self, name: str) -> ScheduleView:
         """One schedule."""

@@ -10,6 +10,7 @@ from restate_node.types.messages.grpc_methods import StreamMethod, UnaryMethod
 from restate_node.wire.pb import (
     backup_pb2,
     cluster_ctrl_pb2,
+    deployments_pb2,
     diagnosis_pb2,
     integrity_pb2,
     invocations_pb2,
@@ -149,6 +150,41 @@ class ClusterCtrlSvc:
         "MigrateMetadata",
         cluster_ctrl_pb2.MigrateMetadataRequest,
         cluster_ctrl_pb2.MigrateMetadataResponse,
+    )
+
+
+class DeploymentsSvc:
+    """`restate_node.deployments.DeploymentsSvc`."""
+
+    Check: Final = UnaryMethod(
+        "restate_node.deployments.DeploymentsSvc",
+        "Check",
+        deployments_pb2.CheckRequest,
+        deployments_pb2.Answer,
+    )
+    Move: Final = UnaryMethod(
+        "restate_node.deployments.DeploymentsSvc",
+        "Move",
+        deployments_pb2.MoveRequest,
+        deployments_pb2.Answer,
+    )
+    Point: Final = UnaryMethod(
+        "restate_node.deployments.DeploymentsSvc",
+        "Point",
+        deployments_pb2.PointRequest,
+        deployments_pb2.Answer,
+    )
+    List: Final = UnaryMethod(
+        "restate_node.deployments.DeploymentsSvc",
+        "List",
+        deployments_pb2.ListRequest,
+        deployments_pb2.Answer,
+    )
+    Export: Final = UnaryMethod(
+        "restate_node.deployments.DeploymentsSvc",
+        "Export",
+        deployments_pb2.ExportRequest,
+        deployments_pb2.Answer,
     )
 
 

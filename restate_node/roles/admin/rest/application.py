@@ -3,6 +3,7 @@
     /health /version /cluster-health                 rest.cluster
     /openapi                                         rest.paths
     /deployments …                                   rest.deployments
+    /deployments/check …                             rest.replays
     /services …                                      rest.services
     /invocations …                                   rest.invocations
     /schedules …                                     rest.schedules
@@ -53,6 +54,7 @@ from restate_node.roles.admin.rest.invocations import Controls, Invocations
 from restate_node.roles.admin.rest.limits import LimitHandlers
 from restate_node.roles.admin.rest.paths import AdminPath, describe, paths_of
 from restate_node.roles.admin.rest.previews import Previews
+from restate_node.roles.admin.rest.replays import ReplayRoutes
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
@@ -86,6 +88,7 @@ class AdminSources:
     query: Handler | None = None
     """Answers `POST /query`; None: this node serves no queries."""
     schedules: ScheduleControl | None = None
+    replays: ReplayRoutes | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
 
@@ -150,6 +153,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
     invocations = Invocations(sources.controls, sources.registry.watch)
     return [
         *paths_of(cluster),
+        *(paths_of(sources.replays) if sources.replays else ()),
         *paths_of(deployments),
         *paths_of(services),
         *invocations.paths(),

@@ -141,19 +141,12 @@ class Deployments:
     async def create_deployment(self, request: Request) -> Response:
         """Discover and register a deployment."""
         wanted = await read(request, RegisterDeployment)
-        address = _address(wanted)
-        if address is None:
-            raise RequestRefused(
-                422, "The request field 'uri', or 'arn', is missing: where is the deployment?"
-            )
-        audit(request, without_credentials(address), force=wanted.force, dry_run=wanted.dry_run)
-        old_http = wanted.use_http_11 or is_arn(address)
-        headers = _checked_headers(wanted.additional_headers or {}, old_http=old_http)
-        role = _role(wanted, address)
+        if (named := _address(wanted)) is not None:
+            audit(request, without_credentials(named), force=wanted.force, dry_run=wanted.dry_run)
         registered = await changing(
             self._registry.register(
                 Registration(
-                    address=DeploymentAddress(address, wanted.use_http_11, headers, role),
+                    address=checked_address(wanted),
                     metadata=wanted.metadata or {},
                     force=bool(wanted.force),
                     breaking=wanted.breaking,
@@ -271,6 +264,18 @@ async def changing(work: Awaitable[Result]) -> Result:
         raise RequestRefused(
             503, f"the registry cannot be changed now: {error}; try again"
         ) from None
+
+
+def checked_address(wanted: RegisterDeployment) -> DeploymentAddress:
+    """Where the code is, and how to ask it. Raises RequestRefused."""
+    address = _address(wanted)
+    if address is None:
+        raise RequestRefused(
+            422, "The request field 'uri', or 'arn', is missing: where is the deployment?"
+        )
+    old_http = wanted.use_http_11 or is_arn(address)
+    headers = _checked_headers(wanted.additional_headers or {}, old_http=old_http)
+    return DeploymentAddress(address, wanted.use_http_11, headers, _role(wanted, address))
 
 
 def _unknown(deployment: str) -> RequestRefused:

@@ -31,7 +31,7 @@ def guarded(path: AdminPath, gate: Gate) -> Handler:
         visit = request.scope[_VISIT] = gate.visit(request.scope)
         if path.role is not None and (refusal := _refusal(visit, path.role)) is not None:
             return refusal
-        if not is_change:
+        if not (is_change or path.is_audited):
             return await handler(request)
         with audited(_change(path, request, visit)) as change:
             request.scope[_CHANGE] = change

@@ -56,6 +56,8 @@ class AdminPath:
     parameters: tuple[Parameter, ...] = ()
     binary_type: str | None = None
     """The media type of answers to clients that do not ask for JSON."""
+    is_audited: bool = False
+    """It changes nothing, but gets an event in the audit trail like a change."""
 
 
 def serves(
@@ -64,6 +66,7 @@ def serves(
     *parameters: Parameter,
     role: AccessRole | None,
     body: Any = None,
+    is_audited: bool = False,
 ) -> Callable[[Method], Method]:
     """Declare a method as the handler of a request such as `GET /version`. Its name and docstring
     are the name and summary of the operation.
@@ -77,6 +80,7 @@ def serves(
             answers=answers,
             parameters=parameters,
             body=body,
+            is_audited=is_audited,
         )
         vars(handler)["row"] = row
         return handler

@@ -60,6 +60,7 @@ async def test_every_operation_answers_as_described() -> None:
         await visit_invocations(tour, restate)
         await visit_limits(tour, restate)
         await visit_schedules(tour)
+        await visit_replays(tour, restate, uri)
         await visit_deployments(tour)
     document = json.loads(tour.document)
     validate(document)
@@ -119,6 +120,19 @@ async def visit_schedules(tour: Tour) -> None:
         await tour(f"POST /schedules/daily/{action}")
     for request in ("GET /schedules", "GET /schedules/daily", "DELETE /schedules/daily"):
         await tour(request)
+
+
+async def visit_replays(tour: Tour, restate: Cluster, uri: str) -> None:
+    [old] = (await tour("GET /deployments/uses"))["deployments"]
+    sent = await restate.send("Greeter/greet_in_a_month", "Ada")
+    await tour(f"GET /invocations/{sent.id}/journal")
+    await tour("POST /deployments/check", {"uri": uri, "completed": 5})
+    await tour(f"POST /deployments/{old['id']}/pause-misfits")
+    await tour(f"POST /deployments/{old['id']}/move", {}, fails=True)
+    async with behind_a_socket(app(greeter())) as other:
+        new = await tour("POST /deployments", {"uri": other})
+        await tour(f"POST /deployments/{old['id']}/move", {"to": new["id"]})
+        await tour(f"DELETE /deployments/{new['id']}?force=true")
 
 
 async def visit_deployments(tour: Tour) -> None:

@@ -1,0 +1,27 @@
+"""Calls the methods of `DeploymentsSvc`, for `restatectl deployments` and `invocations export`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.errors import CtlError
+from restate_node.types.messages.grpc_methods import Request, UnaryMethod
+from restate_node.types.nodes import Role
+from restate_node.wire.pb.deployments_pb2 import Answer
+
+TIMEOUT_MS: Final = 10 * 60 * 1000
+"""The node limits each replay and each request to a leader. A page may have many of them."""
+
+
+async def ask(cluster: Cluster, method: UnaryMethod[Request, Answer], request: Request) -> bytes:
+    """The JSON of the answer. Raises CtlError."""
+    try:
+        return (await cluster.try_each(method, request, Role.ADMIN, TIMEOUT_MS)).json
+    except CallsFailed as failed:
+        for failure in failed.failures:
+            if failure.final:
+                raise CtlError(failure.details) from None
+        if failed.is_unknown_method:
+            raise CtlError("this command needs nodes of 0.4.0 or newer: upgrade them") from None
+        raise

@@ -1,0 +1,38 @@
+"""Composes the checks of journals against other code."""
+
+from __future__ import annotations
+
+from restate_node.node.node import Node
+from restate_node.node.schedules import schedule_control
+from restate_node.roles.admin.invocation_control import InvocationControl
+from restate_node.roles.admin.replay import misfits
+from restate_node.roles.admin.replay.checks import Checks, refusing
+from restate_node.roles.admin.replay.stored import StoredInvocations
+from restate_node.runtime.services import ServiceTransport
+
+
+def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Checks:
+    """The checks of a node that is ready. By default, it reaches code as it does for calls."""
+    assert node.ports.services is not None, "an admin node can call services"
+    return Checks(
+        StoredInvocations(node.parts.calls, node.cache.partition_table),
+        node.parts.calls,
+        node.cache.schema,
+        schedule_control(node, node.ports.stream()),
+        transport or node.ports.services,
+        node.cluster_format,
+    )
+
+
+async def pause_misfits(
+    node: Node, deployment: str, transport: ServiceTransport | None = None
+) -> list[str]:
+    """Check the open invocations of a deployment against its code, and pause those that do not
+    fit. Returns one line for each kind, with the command that helps. Raises CheckRefused.
+
+    A pause ends the attempt at once. So a caller can keep attempts from the new code until this
+    returns, and pass a `transport` that reaches the code meanwhile.
+    """
+    controls = InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
+    with refusing():
+        return await misfits.pause_misfits(replay_checks(node, transport), controls, deployment)

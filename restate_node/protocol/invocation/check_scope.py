@@ -1,0 +1,112 @@
+"""Decides which invocations a check concerns, and what follows from the manifest alone.
+
+Driven by `roles.admin.replay.checks`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from restate_node.protocol.schema_registration import deployment_at
+from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
+from restate_node.types.execution.replays import (
+    EXPLICIT_RECOVERY,
+    Journal,
+    Misfit,
+    MisfitCause,
+    Skipped,
+    Verdict,
+)
+from restate_node.types.execution.schema import Deployment, Schema
+
+BY_REQUEST: Final = Skipped("the request skips it")
+_NO_SERVICE: Final = Misfit(MisfitCause.GONE, "the code has no such service")
+_NO_HANDLER: Final = Misfit(MisfitCause.GONE, "the code has no such handler")
+
+
+@dataclass(frozen=True, slots=True)
+class CheckScope:
+    """The code under test, and the invocations that it would have to continue."""
+
+    schema: Schema
+    code: Mapping[str, Deployment]
+    """The deployment under test for each of its services."""
+    sources: frozenset[str]
+    """The ids of the deployments whose invocations are checked."""
+    skip: frozenset[str]
+    """Services and handlers, as `Order` or `Order/run`."""
+    is_move: bool = False
+
+    def home_of(self, service: str, pinned: str | None) -> str | None:
+        """The deployment on which an invocation would run now."""
+        latest = self.schema.latest_deployment(service)
+        return pinned or (None if latest is None else latest.id)
+
+    def concerns(self, service: str, pinned: str | None) -> bool:
+        """An invocation that is not pinned needs no move: it goes to the latest deployment."""
+        return (pinned if self.is_move else self.home_of(service, pinned)) in self.sources
+
+    def obstacle(self, service: str, handler: str, service_type: str | None = None) -> Verdict:
+        """The verdict for all invocations of a handler. None if their journals decide."""
+        if service in self.skip or f"{service}/{handler}" in self.skip:
+            return BY_REQUEST
+        if service not in self.code:
+            return _NO_SERVICE
+        found = self.code[service].services[service]
+        if handler not in found.handlers:
+            return _NO_HANDLER
+        if service_type not in (None, found.type.value):
+            return Misfit(MisfitCause.GONE, f"the code has this service as a {found.type.label}")
+        return None
+
+
+def scope_of_check(
+    schema: Schema, code: Deployment, source: str | None, skip: Iterable[str] = ()
+) -> CheckScope:
+    """Without a `source`, the code is taken as the successor of the deployment at its address, and
+    of all that have one of its services.
+    """
+    related = {
+        known.id
+        for known in schema.deployments.values()
+        if not known.services.keys().isdisjoint(code.services)
+    }
+    if (replaced := deployment_at(schema, code.uri)) is not None:
+        related.add(replaced.id)
+    sources = frozenset(related if source is None else [source])
+    return CheckScope(schema, dict.fromkeys(code.services, code), sources, frozenset(skip))
+
+
+def scope_of_move(
+    schema: Schema, source: str, code: Mapping[str, Deployment], skip: Iterable[str] = ()
+) -> CheckScope:
+    """The invocations that are pinned to `source`."""
+    return CheckScope(schema, code, frozenset([source]), frozenset(skip), is_move=True)
+
+
+def successors(schema: Schema, source: str, wanted: Deployment | None) -> dict[str, Deployment]:
+    """Where the invocations of each service move: to `wanted`, or to its latest deployment."""
+    if wanted is not None:
+        return {} if wanted.id == source else dict.fromkeys(wanted.services, wanted)
+    old = schema.deployments.get(source)
+    names = schema.service_names() if old is None else old.services
+    latest = ((name, schema.latest_deployment(name)) for name in names)
+    return {name: found for name, found in latest if found is not None and found.id != source}
+
+
+def version_of(journal: Journal, code: Deployment) -> int:
+    """The protocol version of the replay. An invocation keeps the one that it began with."""
+    return journal.protocol_version or min(PROTOCOL_VERSION_MAX, code.protocol_version_max)
+
+
+def obstacle_to_replay(journal: Journal, code: Deployment) -> Verdict:
+    """The verdict for a journal that must not be sent. The code has its service."""
+    if code.services[journal.target.service].is_session:
+        return EXPLICIT_RECOVERY
+    version = version_of(journal, code)
+    if not code.protocol_version_min <= version <= code.protocol_version_max:
+        text = f"the SDK does not support version {version} of the protocol, which the journal has"
+        return Misfit(MisfitCause.VERSION, text)
+    return None

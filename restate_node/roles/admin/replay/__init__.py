@@ -1,0 +1,10 @@
+"""Checks whether other code fits the journals of invocations, and moves those that it fits.
+
+    checks     one page of a check or of a move
+    stored     lists invocations, and reads their journals from the leaders
+    replayer   sends a journal to the code
+    misfits    pauses what changed code no longer fits
+    uses       what needs each deployment
+
+An admin node keeps nothing between two pages.
+"""

@@ -1,0 +1,334 @@
+"""One page of a check or of a move.
+
+    schedules ─▶ open invocations, partition by partition ─▶ the newest completed ones
+                 list ─▶ read the journal ─▶ replay ─▶ in a move: pin it
+
+A page ends after `PAGE_S` or `PAGE_INVOCATIONS_MAX`, with a `Position` that the client sends back.
+So memory does not grow with the number of invocations, and a client that stops ends the check.
+
+Drives `protocol.invocation.check_scope`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+from typing import Final, TypeAlias
+
+import msgspec
+
+from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.invocation.check_scope import (
+    CheckScope,
+    scope_of_check,
+    scope_of_move,
+    successors,
+)
+from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
+from restate_node.roles.admin.replay.replayer import HandlerNotes, Replayer
+from restate_node.roles.admin.replay.stored import (
+    COMPLETED,
+    JournalTooLarge,
+    Listed,
+    StoredInvocations,
+)
+from restate_node.roles.admin.schedules import ScheduleControl
+from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.tasks import task_group
+from restate_node.runtime.watch import Watch
+from restate_node.types.data_format import Feature
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.execution.invocations import (
+    RawInvocationId,
+    id_text,
+    parse_id_text,
+    partition_key_of_id,
+)
+from restate_node.types.execution.replay_documents import (
+    CheckDeployment,
+    CheckPage,
+    CheckReport,
+    MisfitGroup,
+    MoveInvocations,
+    SkippedHandler,
+    Subject,
+)
+from restate_node.types.execution.replays import Journal, Misfit, MisfitCause, Skipped, Verdict
+from restate_node.types.execution.schema import Deployment, Schema
+from restate_node.types.messages.invocations import Controlled, ControlStatus
+from restate_node.types.messages.journals import MoveInvocation
+from restate_node.types.textual_ids import IdKind, parse_id
+from restate_node.types.wal import Repinning
+from restate_node.wire.journal_files import encode_journal
+
+PAGE_S: Final = 1.0
+PAGE_INVOCATIONS_MAX: Final = 2000
+REPLAYS_MAX: Final = 8
+"""At once. The service may also be serving calls."""
+MOVE_PAUSES_S: Final = (0.05, 0.25)
+"""Before an invocation that has changed is checked again."""
+_SCHEDULED: Final = STAGES[Stage.SCHEDULED].text
+_NOT_BEGUN: Final = (_SCHEDULED, STAGES[Stage.INBOXED].text)
+_SUBJECTS: Final[dict[str, Subject]] = {_SCHEDULED: "delayed", COMPLETED: "completed"}
+_BUSY: Final = Misfit(MisfitCause.BUSY, "its handler is working: move it later")
+_ENDED: Final = Skipped("it has ended")
+"""Reports omit these."""
+
+WhenFit: TypeAlias = Callable[[Journal], Awaitable[Verdict]]
+"""Acts on an open invocation that fits, and returns its final verdict."""
+
+
+class CheckRefused(Exception):
+    """The request cannot be served."""
+
+    def __init__(self, status: HTTPStatus, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+@contextmanager
+def refusing() -> Generator[None]:
+    """Turn the other errors of `Checks` into CheckRefused."""
+    try:
+        yield
+    except DiscoveryFailed as failed:
+        raise CheckRefused(HTTPStatus.BAD_GATEWAY, str(failed)) from None
+    except Unanswered as error:
+        text = f"no leader answered: {error}; try again"
+        raise CheckRefused(HTTPStatus.SERVICE_UNAVAILABLE, text) from None
+
+
+class Position(msgspec.Struct, array_like=True):
+    """Where a check continues."""
+
+    partition: int = 0
+    after: bytes = b""
+    completed: int = 0
+    """The number of completed invocations so far."""
+    completed_before_ms: int | None = None
+    notes: HandlerNotes = msgspec.field(default_factory=HandlerNotes)
+
+
+@dataclass(frozen=True, slots=True)
+class Checks:
+    """All methods raise CheckRefused, DiscoveryFailed and Unanswered."""
+
+    stored: StoredInvocations
+    calls: PartitionCalls
+    schema: Watch[Schema]
+    schedules: ScheduleControl
+    transport: ServiceTransport
+    cluster_format: ClusterFormat
+
+    async def check(
+        self, address: DeploymentAddress, wanted: CheckDeployment, when_fit: WhenFit | None = None
+    ) -> CheckPage:
+        """A page of the check against the code at the address."""
+        self._require_format()
+        source = None if wanted.source is None else self.deployment(wanted.source).id
+        position, code = _position(wanted.after), await discover(self.transport, address)
+        scope = scope_of_check(self.schema.value, code, source, wanted.skip)
+        page = _Page(self, scope, position, when_fit)
+        if wanted.after is None:
+            await page.check_schedules()
+        return await page.fill(wanted.completed)
+
+    async def move(self, source: str, wanted: MoveInvocations) -> CheckPage:
+        """A page of the move. The source may have been removed already."""
+        self._require_format()
+        schema, position = self.schema.value, _position(wanted.after)
+        to = None if wanted.to is None else self.deployment(wanted.to)
+        code = successors(schema, _checked_id(source), to)
+        if not code:
+            text = f"no other deployment has the services of {source}: register the new code first"
+            if to is not None:
+                text = f"{source} cannot move to itself: name another deployment"
+            raise CheckRefused(HTTPStatus.CONFLICT, text)
+        if source not in schema.deployments and wanted.after is None:
+            pins = {pinned for _, pinned in await self.stored.count_open()}
+            if source not in pins:
+                raise _unknown(source)
+        scope = scope_of_move(schema, source, code, wanted.skip)
+        return await _Page(self, scope, position, partial(self._pin, scope)).fill(completed_max=0)
+
+    async def export(self, text: str) -> bytes:
+        """The line of a journal file for the invocation with this id."""
+        self._require_format()
+        invocation = _invocation(text)
+        try:
+            async with self.stored.journal(invocation) as journal:
+                if journal is not None:
+                    return encode_journal(journal)
+        except JournalTooLarge as error:
+            raise CheckRefused(HTTPStatus.CONFLICT, f"cannot export {text}: {error}") from None
+        missing = f"{id_text(invocation)} does not exist, or its journal is no longer kept"
+        raise CheckRefused(HTTPStatus.NOT_FOUND, missing)
+
+    def deployment(self, text: str) -> Deployment:
+        """The registered deployment with this id."""
+        found = self.schema.value.deployment(_checked_id(text))
+        if found is None:
+            raise _unknown(text)
+        return found
+
+    async def _pin(self, scope: CheckScope, journal: Journal) -> Verdict:
+        to = scope.code[journal.target.service].id
+        change = Repinning(journal.invocation, journal.random_seed, len(journal.entries), to)
+        done = await self.calls.call(
+            partition_key_of_id(journal.invocation),
+            lambda partition: MoveInvocation(partition, change),
+            Controlled,
+        )
+        if done.status in (ControlStatus.DONE, ControlStatus.ALREADY):
+            return None
+        return _BUSY if done.status in (ControlStatus.CHANGED, ControlStatus.PIN_FIXED) else _ENDED
+
+    def _require_format(self) -> None:
+        if not self.cluster_format.has(Feature.REPLAYS):
+            text = "journals can be checked, moved and exported when all nodes run 0.4.0 or newer"
+            raise CheckRefused(HTTPStatus.SERVICE_UNAVAILABLE, f"{text}: upgrade the others")
+
+
+class _Page:
+    """A page in the making."""
+
+    def __init__(
+        self, checks: Checks, scope: CheckScope, position: Position, when_fit: WhenFit | None
+    ) -> None:
+        self._stored = checks.stored
+        self._schedules = checks.schedules
+        self._scope = scope
+        self._position = position
+        self._when_fit = when_fit
+        self._replayer = Replayer(checks.transport, position.notes)
+        self._report = CheckReport()
+
+    async def check_schedules(self) -> None:
+        """Report the schedules whose handlers are gone."""
+        scope = self._scope
+        async for view in self._schedules.all():
+            service, *_, handler = view.target.split("/")
+            if view.status != "ended" and scope.concerns(service, None):
+                misfit = scope.obstacle(service, handler)
+                if isinstance(misfit, Misfit):
+                    name, home = f"{service}/{handler}", scope.home_of(service, None)
+                    group = MisfitGroup(name, "schedule", home, misfit, 1, [view.name])
+                    self._report.add_misfits(group)
+
+    async def fill(self, completed_max: int) -> CheckPage:
+        """Check invocations until the page is full."""
+        loop, count = asyncio.get_running_loop(), 0
+        due_s = loop.time() + PAGE_S
+        while (listed := await self._list(completed_max)) is not None:
+            await self._check_all(listed)
+            count += len(listed)
+            if count >= PAGE_INVOCATIONS_MAX or loop.time() >= due_s:
+                position = msgspec.msgpack.encode(self._position)
+                return self._report.page(urlsafe_b64encode(position).decode())
+        return self._report.page()
+
+    async def _list(self, completed_max: int) -> list[Listed] | None:
+        """The next invocations, or None at the end. Advances the position."""
+        position, scope = self._position, self._scope
+        partition = next(
+            (one for one in self._stored.partitions if one >= position.partition), None
+        )
+        if partition is not None:
+            listed, after = await self._stored.open_ones(partition, position.after)
+            position.partition, position.after = partition + (after is None), after or b""
+            return [one for one in listed if scope.concerns(one.service, one.pinned)]
+        if position.completed >= completed_max:
+            return None
+        sources = tuple(sorted(scope.sources))
+        listed = await self._stored.completed_ones(sources, position.completed_before_ms)
+        if not listed:
+            return None
+        listed = listed[: completed_max - position.completed]
+        position.completed += len(listed)
+        position.completed_before_ms = listed[-1].created_at_ms
+        return listed
+
+    async def _check_all(self, listed: Sequence[Listed]) -> None:
+        waiting = iter(listed)
+
+        async def work() -> None:
+            for one in waiting:
+                self._add(one, await self._final_verdict(one))
+
+        try:
+            async with task_group() as group:
+                for _ in listed[:REPLAYS_MAX]:
+                    group.create_task(work())
+        except* Unanswered as failures:
+            raise failures.exceptions[0] from None
+
+    async def _final_verdict(self, one: Listed) -> Verdict:
+        for pause_s in MOVE_PAUSES_S:
+            if (verdict := await self._verdict(one)) is not _BUSY:
+                return verdict
+            await asyncio.sleep(pause_s)
+        return await self._verdict(one)
+
+    async def _verdict(self, one: Listed) -> Verdict:
+        obstacle = self._scope.obstacle(one.service, one.handler, one.service_type)
+        if obstacle is not None or one.status in _NOT_BEGUN:
+            return obstacle
+        try:
+            async with self._stored.journal(parse_id_text(one.id)) as journal:
+                if journal is None:
+                    return _ENDED
+                verdict = await self._replayer.verdict(journal, self._scope.code[one.service])
+                if verdict is None and self._when_fit is not None and one.status != COMPLETED:
+                    return await self._when_fit(journal)
+                return verdict
+        except JournalTooLarge as error:
+            return Misfit(MisfitCause.TOO_LARGE, str(error))
+
+    def _add(self, one: Listed, verdict: Verdict) -> None:
+        report, name = self._report, f"{one.service}/{one.handler}"
+        subject = _SUBJECTS.get(one.status, "open")
+        if isinstance(verdict, Misfit):
+            home = self._scope.home_of(one.service, one.pinned)
+            report.add_misfits(MisfitGroup(name, subject, home, verdict, 1, [one.id]))
+        elif verdict is None and subject == "completed":
+            report.completed_fit += 1
+        elif verdict is None:
+            report.fit += 1
+        elif verdict is not _ENDED:
+            report.add_skipped(SkippedHandler(name, verdict.reason, 1))
+
+
+def _position(text: str | None) -> Position:
+    try:
+        return (
+            msgspec.msgpack.decode(urlsafe_b64decode(text), type=Position) if text else Position()
+        )
+    except (*UNDECODABLE, ValueError):
+        raise CheckRefused(HTTPStatus.BAD_REQUEST, "'after' is not the 'next' of a page") from None
+
+
+def _checked_id(text: str) -> str:
+    try:
+        parse_id(IdKind.DEPLOYMENT, text)
+    except ValueError as error:
+        raise CheckRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+    return text
+
+
+def _invocation(text: str) -> RawInvocationId:
+    try:
+        return parse_id_text(text)
+    except ValueError as error:
+        raise CheckRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+
+
+def _unknown(deployment: str) -> CheckRefused:
+    text = f"there is no deployment {deployment}: `restatectl deployments list` shows all"
+    return CheckRefused(HTTPStatus.NOT_FOUND, text)

@@ -1,0 +1,48 @@
+"""Replays exported journals against the applications of a test, as `restatectl deployments check`
+does. The cluster stores nothing of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from os import PathLike
+from pathlib import Path
+
+from restate_node.node.node import Node
+from restate_node.protocol.invocation.check_scope import CheckScope
+from restate_node.roles.admin.replay.replayer import Replayer
+from restate_node.testing.errors import NotPossible
+from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.replays import Journal, Misfit, Skipped
+from restate_node.wire.journal_files import BadJournalFile, read_journals
+
+
+def journals_in(path: str | PathLike[str]) -> Iterator[Journal]:
+    """The journals of a file, one at a time. Raises NotPossible."""
+    try:
+        with Path(path).open("rb") as file:
+            yield from read_journals(file)
+    except OSError as error:
+        raise NotPossible(f"cannot read {path}: {error.strerror}") from None
+    except BadJournalFile as error:
+        raise NotPossible(f"cannot replay {path}: {error}") from None
+
+
+async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Misfit | None:
+    """Replay a journal against the latest deployment of its service. Raises NotPossible."""
+    assert node.ports.services is not None, "every node under test can call services"
+    schema, target = node.cache.schema.value, journal.target
+    latest = schema.latest_deployment(target.service)
+    scope = CheckScope(schema, {target.service: latest} if latest else {}, frozenset(), frozenset())
+    verdict = scope.obstacle(target.service, target.handler, target.kind.service_type.value)
+    if verdict is None and latest is not None:
+        verdict = await Replayer(node.ports.services, timeout_s=timeout_s).verdict(journal, latest)
+    if isinstance(verdict, Skipped):
+        raise NotPossible(f"cannot replay {target.service}/{target.handler}: {verdict.reason}")
+    return verdict
+
+
+def misfit_line(journal: Journal, misfit: Misfit) -> str:
+    """The invocation, and why it does not fit."""
+    detail = f" ({misfit.detail})" if misfit.detail else ""
+    return f"{journal.target} {id_text(journal.invocation)}: {misfit}{detail}"

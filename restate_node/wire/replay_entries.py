@@ -1,0 +1,52 @@
+"""The entries that a check adds to journals, and short names for commands. This module is the
+codec of `protocol.invocation.replay`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.types.execution import journal_commands as does
+from restate_node.types.execution.journal import FIRST_CUSTOM, Entry, MessageType
+from restate_node.wire import service_commands
+from restate_node.wire.journal_texts import command_type
+from restate_node.wire.pb import service_protocol_pb2 as pb
+from restate_node.wire.service_control import completion_of, step_of
+
+__all__ = ["completion_of", "fence", "label", "label_of", "step_of", "unreadable_step"]
+
+NAME_CHARACTERS_MAX: Final = 100
+_FENCE_NAME: Final = "end of a replay check, which is no error"
+"""Services may log the mismatch at the fence, with this name."""
+_FENCE: Final = pb.ClearStateCommandMessage(key=_FENCE_NAME.encode(), name=_FENCE_NAME)
+
+
+def fence() -> Entry:
+    """A command that no handler issues."""
+    return Entry(MessageType.CLEAR_STATE_COMMAND, _FENCE.SerializeToString())
+
+
+def unreadable_step() -> Entry:
+    """A Run command that ends within a number."""
+    return Entry(MessageType.RUN_COMMAND, b"\xff")
+
+
+def label(kind: int, name: str | None) -> str:
+    """`Sleep`, `Run 'charge'`."""
+    return f"{command_type(kind)} {name[:NAME_CHARACTERS_MAX]!r}" if name else command_type(kind)
+
+
+def label_of(command: Entry) -> str:
+    """The same, with the key or the callee if the command has one. Raises MalformedMessage."""
+    if command.kind >= FIRST_CUSTOM or command.kind == MessageType.INPUT_COMMAND:
+        return label(command.kind, None)
+    match service_commands.meaning(command):
+        case does.Call(service, handler):
+            name = f"{service}/{handler}"
+        case does.SetState(name) | does.ClearState(name) | does.GetState(name):
+            pass
+        case does.GetPromise(name) | does.PeekPromise(name) | does.CompletePromise(name):
+            pass
+        case _:
+            name = service_commands.command_name(command)
+    return label(command.kind, name)
