@@ -10,9 +10,10 @@ from urllib.parse import urlsplit
 
 from benchmarks.appending.world import WorldFailed
 from benchmarks.calling.http_caller import Caller
+from benchmarks.calling.local_nodes import LocalNodes
 from benchmarks.calling.workloads import Workload
-from benchmarks.common.measurement import percentile
-from benchmarks.common.processes import processor_seconds
+from benchmarks.common.measurement import MEGABYTE, percentile
+from benchmarks.common.processes import processor_seconds, resident_bytes
 
 ANSWER_WITHIN_S = 60.0
 
@@ -26,6 +27,8 @@ class CallRound:
     p99_ms: float
     processor_ms: float
     """Per call, of all nodes. 0 if their processes are not known."""
+    memory_mb: float = 0.0
+    """Of the largest node with all its processes, at the end of the round."""
 
 
 def caller_of(url: str) -> Caller:
@@ -51,7 +54,7 @@ async def call_for(
         try:
             while (sent := perf_counter()) < began + seconds or not latencies_ms:
                 status, answer = await caller.post(workload.next_path(), workload.body)
-                if status != 200:
+                if status not in (200, 202):
                     raise WorldFailed(f"a call got the status {status}: {answer[:200]!r}")
                 latencies_ms.append((perf_counter() - sent) * 1000)
         finally:
@@ -66,4 +69,20 @@ async def call_for(
         percentile(latencies_ms, 0.5),
         percentile(latencies_ms, 0.99),
         (processor_seconds(process_ids) - used_s) * 1000 / calls,
+        _memory_mb(process_ids),
     )
+
+
+async def restart(nodes: LocalNodes) -> CallRound:
+    """A round of one call, whose time begins with the start of the nodes."""
+    await nodes.stop()
+    began = perf_counter()
+    nodes.start()
+    await nodes.first_calls()
+    took_s, used_s = perf_counter() - began, processor_seconds(nodes.process_ids)
+    took_ms = took_s * 1000
+    return CallRound(1 / took_s, took_ms, took_ms, used_s * 1000, _memory_mb(nodes.process_ids))
+
+
+def _memory_mb(process_ids: Sequence[int]) -> float:
+    return max(map(resident_bytes, process_ids), default=0) / MEGABYTE

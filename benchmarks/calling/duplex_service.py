@@ -1,8 +1,7 @@
 """Serves the handlers of `workloads` over HTTP/2, in both directions at once.
 
 It is as much of HTTP/2 as a server needs who trusts its client, because a library would take as
-long as the node. It decodes no headers: the only request without a body is the discovery. No answer
-is larger than a frame or than the first window of a stream.
+long as the node. It decodes no headers: the only request without a body is the discovery.
 """
 
 from __future__ import annotations
@@ -23,6 +22,9 @@ END_HEADERS: Final = 4
 PREFACE_BYTES: Final = 24
 FIRST_WINDOW_BYTES: Final = 65_535
 WINDOW_BYTES: Final = 1 << 30
+FRAME_BYTES_MAX: Final = 16_384
+INITIAL_WINDOW_SIZE: Final = 4
+_SETTING: Final = struct.Struct(">HI")
 _HEAD: Final = struct.Struct(">IBI")
 
 
@@ -60,12 +62,15 @@ class _Connection(asyncio.Protocol):
         self._attempts: dict[int, Attempt] = {}
         self._unsent: deque[bytes] = deque()
         self._window = FIRST_WINDOW_BYTES
+        self._first_stream_window = FIRST_WINDOW_BYTES
+        self._used_by_stream: dict[int, int] = {}
         self._received_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transports.append(self._transport)
-        self._transport.write(_frame(SETTINGS, 0, 0, b""))
+        settings = _SETTING.pack(INITIAL_WINDOW_SIZE, WINDOW_BYTES)
+        self._transport.write(_frame(SETTINGS, 0, 0, settings))
         self._open_window(WINDOW_BYTES)
 
     def data_received(self, data: bytes) -> None:
@@ -87,13 +92,21 @@ class _Connection(asyncio.Protocol):
             self._unsent.append(_frame(DATA, END_STREAM, stream, MANIFEST))
         elif kind == HEADERS:
             self._attempts[stream] = Attempt()
+            self._used_by_stream[stream] = 0
             self._unsent.append(_head(stream, f"application/vnd.restate.invocation.v{VERSION}"))
         elif kind == RESET:
             self._attempts.pop(stream, None)
+            self._used_by_stream.pop(stream, None)
         elif kind == WINDOW_UPDATE and stream == 0:
             self._window += int.from_bytes(payload)
-        elif kind in (SETTINGS, PING) and not flags & ACK:
-            self._transport.write(_frame(kind, ACK, 0, payload if kind == PING else b""))
+        elif kind == WINDOW_UPDATE and stream in self._used_by_stream:
+            self._used_by_stream[stream] -= int.from_bytes(payload)
+        elif kind == SETTINGS and not flags & ACK:
+            settings = dict(_SETTING.iter_unpack(payload))
+            self._first_stream_window = settings.get(INITIAL_WINDOW_SIZE, self._first_stream_window)
+            self._transport.write(_frame(SETTINGS, ACK, 0, b""))
+        elif kind == PING and not flags & ACK:
+            self._transport.write(_frame(PING, ACK, 0, payload))
 
     def _continue(self, stream: int, data: bytes, is_last: bool) -> None:
         self._received_bytes += len(data)
@@ -101,7 +114,10 @@ class _Connection(asyncio.Protocol):
             self._open_window(self._received_bytes)
             self._received_bytes = 0
         if (attempt := self._attempts.get(stream)) and (out := attempt.receive(data, is_last)):
-            self._unsent.append(_frame(DATA, END_STREAM * attempt.has_ended, stream, out))
+            for start in range(0, len(out), FRAME_BYTES_MAX):
+                end = start + FRAME_BYTES_MAX
+                flags = END_STREAM if attempt.has_ended and end >= len(out) else 0
+                self._unsent.append(_frame(DATA, flags, stream, out[start:end]))
             if attempt.has_ended:
                 del self._attempts[stream]
 
@@ -110,10 +126,20 @@ class _Connection(asyncio.Protocol):
 
     def _send(self) -> None:
         frames: list[bytes] = []
-        while self._unsent:
-            size_bytes = len(self._unsent[0]) - _HEAD.size if self._unsent[0][3] == DATA else 0
-            if size_bytes > self._window:
-                break
-            self._window -= size_bytes
+        while self._unsent and self._spend_windows(self._unsent[0]):
             frames.append(self._unsent.popleft())
         self._transport.write(b"".join(frames))
+
+    def _spend_windows(self, frame: bytes) -> bool:
+        """False if the frame must wait for a window."""
+        sized, flags, stream = _HEAD.unpack_from(frame)
+        size_bytes = sized >> 8 if sized & 0xFF == DATA else 0
+        used_bytes = self._used_by_stream.get(stream, 0) + size_bytes
+        if size_bytes > self._window or used_bytes > self._first_stream_window:
+            return False
+        self._window -= size_bytes
+        if flags & END_STREAM:
+            self._used_by_stream.pop(stream, None)
+        elif stream in self._used_by_stream:
+            self._used_by_stream[stream] = used_bytes
+        return True

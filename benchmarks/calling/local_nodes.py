@@ -21,7 +21,7 @@ from benchmarks.common import processes
 REPLICATION: Final = 2
 PARTITIONS: Final = 24
 READY_WITHIN_S: Final = 120.0
-PAUSE_S: Final = 0.02
+PAUSE_S: Final = 0.01
 OUR_SERVER: Final = (sys.executable, "-m", "restate_node.node")
 NAP: Final = f"/{SERVICE}/nap"
 

@@ -1,15 +1,18 @@
 """Handlers with steps, state and calls, which send the messages that an SDK sends.
 
 An SDK takes more processor time than the server, and would hide it. So a handler is a generator
-that yields the completion for which it waits, and the input of a call names its handler.
+that yields the completion for which it waits, and the input of a call names its handler. A
+payload may follow the name, after a space.
 """
 
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from random import randrange
+from functools import partial
+from random import getrandbits, randbytes, randrange
 from typing import Final, TypeAlias
 
 from google.protobuf.message import Message
@@ -23,9 +26,11 @@ from restate_node.wire.service_frames import FrameDecoder, encode_frame
 STEPS: Final = 3
 KEYS: Final = 1000
 FANOUT: Final = 100
+LARGE_BYTES: Final = 100_000
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
 SERVICE: Final = "BenchmarkService"
 OBJECT: Final = "BenchmarkCounter"
+WORKFLOW: Final = "BenchmarkWorkflow"
 MANIFEST: Final = json.dumps(
     {
         "protocolMode": "BIDI_STREAM",
@@ -34,6 +39,7 @@ MANIFEST: Final = json.dumps(
         "services": [
             {"name": SERVICE, "ty": "SERVICE", "handlers": [{"name": "run"}]},
             {"name": OBJECT, "ty": "VIRTUAL_OBJECT", "handlers": [{"name": "run"}]},
+            {"name": WORKFLOW, "ty": "WORKFLOW", "handlers": [{"name": "run", "ty": "WORKFLOW"}]},
         ],
     }
 ).encode()
@@ -43,21 +49,30 @@ Handling: TypeAlias = Generator[int, None, None]
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What a caller posts. `{key}` in the path is a random key."""
+    """What a caller posts. In the path, `{key}` is one of `KEYS` keys, and `{new}` a new one."""
 
+    title: str
     path: str
     body: bytes = b""
 
     def next_path(self) -> str:
-        return self.path.format(key=randrange(KEYS))
+        return self.path.format(key=randrange(KEYS), new=getrandbits(64))
 
 
+_RUN: Final = f"/{SERVICE}/run"
+_LARGE: Final = b'"large %s"' % b64encode(randbytes(LARGE_BYTES * 3 // 4))
 WORKLOADS: Final = {
-    "noop": Workload(NAP),
-    "steps": Workload(f"/{SERVICE}/run", b'"steps"'),
-    "object": Workload(f"/{OBJECT}/{{key}}/run", b'"add"'),
-    "chain": Workload(f"/{SERVICE}/run", b'"chain"'),
-    "fanout": Workload(f"/{SERVICE}/run", b'"fanout"'),
+    "noop": Workload("a handler that returns at once", NAP),
+    "steps": Workload("3 steps", _RUN, b'"steps"'),
+    "nine": Workload("9 steps", _RUN, b'"nine"'),
+    "long": Workload("1,000 steps", _RUN, b'"long"'),
+    "workflow": Workload("workflow of 3 steps", f"/{WORKFLOW}/{{new}}/run", b'"steps"'),
+    "object": Workload("one of 1,000 objects", f"/{OBJECT}/{{key}}/run", b'"add"'),
+    "hot": Workload("one hot object", f"/{OBJECT}/hot/run", b'"add"'),
+    "chain": Workload("service → service → object", _RUN, b'"chain"'),
+    "fanout": Workload("fan-out of 100", _RUN, b'"fanout"'),
+    "delayed": Workload("delayed send", f"{_RUN}/send?delay=100h", b'"noop"'),
+    "large": Workload("input, step and output of 100 kB", _RUN, _LARGE),
 }
 
 
@@ -66,6 +81,8 @@ class Attempt:
 
     def __init__(self) -> None:
         self.has_ended = False
+        self.payload = b""
+        self.output = b'"done"'
         self._decoder = FrameDecoder(MESSAGE_BYTES_MAX)
         self._start: pb.StartMessage | None = None
         self._handling: Handling | None = None
@@ -81,7 +98,8 @@ class Attempt:
                 continue
             self._entries += 1
             if frame.kind == MessageType.INPUT_COMMAND:
-                name = pb.InputCommandMessage.FromString(frame.payload).value.content
+                content = pb.InputCommandMessage.FromString(frame.payload).value.content
+                name, _, self.payload = content.strip(b'"').partition(b" ")
                 self._handling = self._to_its_end(HANDLERS[name](self))
             elif is_command(frame.kind):
                 self._replayed += 1
@@ -97,12 +115,12 @@ class Attempt:
         out, self._out = self._out, []
         return b"".join(out)
 
-    def step(self) -> int:
+    def step(self, value: bytes = b"1") -> int:
         """A step that returns at once. Returns its completion."""
         self._completions = number = self._completions + 1
         self._command(MessageType.RUN_COMMAND, pb.RunCommandMessage(result_completion_id=number))
         if number not in self._completed:
-            result = pb.ProposeRunCompletionMessage(result_completion_id=number, value=b"1")
+            result = pb.ProposeRunCompletionMessage(result_completion_id=number, value=value)
             kind = MessageType.PROPOSE_RUN_COMPLETION
             self._out.append(encode_frame(kind, result.SerializeToString()))
         return number
@@ -134,7 +152,7 @@ class Attempt:
 
     def _to_its_end(self, handling: Handling) -> Handling:
         yield from handling
-        output = pb.OutputCommandMessage(value=pb.Value(content=b'"done"'))
+        output = pb.OutputCommandMessage(value=pb.Value(content=self.output))
         self._command(MessageType.OUTPUT_COMMAND, output)
         self._out.append(encode_frame(MessageType.END, b""))
         self.has_ended = True
@@ -150,9 +168,14 @@ def _noop(_: Attempt) -> Handling:
     yield from ()
 
 
-def _steps(attempt: Attempt) -> Handling:
-    for _ in range(STEPS):
+def _steps(count: int, attempt: Attempt) -> Handling:
+    for _ in range(count):
         yield attempt.step()
+
+
+def _large(attempt: Attempt) -> Handling:
+    yield attempt.step(attempt.payload)
+    attempt.output = b'"%s"' % attempt.payload
 
 
 def _add(attempt: Attempt) -> Handling:
@@ -173,10 +196,13 @@ def _fanout(attempt: Attempt) -> Handling:
 
 
 HANDLERS: Final[dict[bytes, Callable[[Attempt], Handling]]] = {
-    b'"noop"': _noop,
-    b'"steps"': _steps,
-    b'"add"': _add,
-    b'"chain"': _chain,
-    b'"relay"': _relay,
-    b'"fanout"': _fanout,
+    b"noop": _noop,
+    b"steps": partial(_steps, STEPS),
+    b"nine": partial(_steps, 9),
+    b"long": partial(_steps, 1000),
+    b"large": _large,
+    b"add": _add,
+    b"chain": _chain,
+    b"relay": _relay,
+    b"fanout": _fanout,
 }

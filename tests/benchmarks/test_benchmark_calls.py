@@ -13,9 +13,9 @@ from urllib.request import Request, urlopen
 import pytest
 
 from benchmarks.calling.call_load import CallRound, caller_of
+from benchmarks.calling.cases import Case, all_cases, as_markdown
 from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.workloads import FANOUT, STEPS, WORKLOADS
-from benchmarks.calls import Case
+from benchmarks.calling.workloads import FANOUT, LARGE_BYTES, STEPS, WORKLOADS
 from benchmarks.common.processes import free_ports
 from tests.process.node_processes import PROGRAMS, NodeProcess, end
 
@@ -30,6 +30,35 @@ def test_ratios_compare_the_same_round() -> None:
     rates = ["2,000 (1,500–4,000)", "1,000 (500–2,000)", "2.00 (2.00–3.00)"]
     assert [row[2] for row in rows] == rates
     assert [row[-1] for row in rows] == ["", "0.50 (0.50–0.50)", ""]
+
+
+def test_a_row_of_the_manual() -> None:
+    """Goal: the table can be pasted. Method: one case, alone and beside another server."""
+    ours, theirs = [CallRound(1500, 42.04, 60, 0.7, 147)], [CallRound(1000, 64, 90, 1.35, 259)]
+    lines = as_markdown([Case(64, ours, theirs, "steps", members=2)]).splitlines()
+    assert lines[1:3] == [
+        "|---|---|---|---|---|---|---|",
+        "| 2 members: 3 steps | 64 | 1,500 / 1,000 | 1.50 (1.50–1.50) | 42.0 / 64.0 | 0.70 / 1.35 "
+        "| 147 / 259 |",
+    ]
+    assert "| 3 steps | 1 | 1,500 | 42.0 |" in as_markdown([Case(1, ours, workload="steps")])
+
+
+def test_the_table_has_each_workload() -> None:
+    """Goal: `--all WORKLOAD` always selects a row."""
+    assert {case.workload for case in all_cases()} == {*WORKLOADS, "restart"}
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_whole_table() -> None:
+    """Goal: the command of the manual prints each row. Method: one very short round."""
+    command = [sys.executable, "-m", "benchmarks.calls", "--all", "--partitions", "2"]
+    command += ["--rounds", "1", "--seconds", "0.1"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    titles = [line.split(" | ")[0] for line in done.stdout.splitlines()[2:-2]]
+    assert titles == [f"| {case.title}" for case in all_cases()]
 
 
 @pytest.mark.process
@@ -58,15 +87,20 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
     async def post(url: str, path: str, body: bytes) -> bytes:
         with closing(caller_of(url)) as caller:
             status, answer = await caller.post(path, body)
-        assert status in (200, 201), answer
+        assert status in (200, 201, 202), answer
         return answer
 
     async def call_each() -> None:
         async with duplex_service(*free_ports(1)) as uri:
             await post(node.admin, "/deployments", json.dumps({"uri": uri}).encode())
-            for name in ("steps", "object", "chain", "fanout"):
-                workload = WORKLOADS[name]
-                assert await post(node.ingress, workload.next_path(), workload.body) == b'"done"'
+            answers = {
+                name: await post(node.ingress, workload.next_path(), workload.body)
+                for name, workload in WORKLOADS.items()
+                if name != "noop"
+            }
+        assert len(answers.pop("large")) == LARGE_BYTES + 2
+        assert json.loads(answers.pop("delayed"))["status"] == "Accepted"
+        assert set(answers.values()) == {b'"done"'}
 
     try:
         node.start().wait_ready()
@@ -77,5 +111,6 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
     finally:
         end([node])
     counts = {row["entry_type"]: row["n"] for row in rows}
-    wanted = {"Run": STEPS, "SetState": 2, "Call": 2 + FANOUT, "Output": 1 + 1 + 3 + 1 + FANOUT}
+    wanted = {"Run": 2 * STEPS + 9 + 1000 + 1, "SetState": 3, "Call": 2 + FANOUT}
+    wanted["Output"] = 9 + wanted["Call"]
     assert {name: counts[f"Command: {name}"] for name in wanted} == wanted
