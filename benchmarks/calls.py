@@ -2,6 +2,7 @@
 
 one workload    `calling.comparison`, with several numbers of calls in flight
 --all           the same for each case of the manual's table
+    --sdk           `calling.applications`: the real SDK, also beside DBOS
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ import json
 import shlex
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import asdict
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 
@@ -20,12 +23,16 @@ from rich.table import Table
 from benchmarks.appending.plot import Point, draw
 from benchmarks.appending.report import print_table
 from benchmarks.appending.world import WorldFailed
+from benchmarks.calling import applications
 from benchmarks.calling.cases import COLUMNS, RESTART, Case, all_cases, as_markdown
 from benchmarks.calling.comparison import Comparison
 from benchmarks.calling.local_nodes import PARTITIONS
+from benchmarks.calling.postgres import Postgres, local_postgres
 from benchmarks.calling.workloads import WORKLOADS
 from benchmarks.common.host import host_facts
 from restate_node.runtime.real.loop import run
+
+DBOS = ["dbos"]
 
 
 def as_table(cases: Sequence[Case], workload: str = "noop") -> Table:
@@ -46,7 +53,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(argv)
     _check(parser, arguments)
     try:
-        _compare_servers(arguments)
+        (_compare_applications if arguments.sdk else _compare_servers)(arguments)
     except (WorldFailed, OSError, EOFError) as error:
         print(f"calls benchmark: {str(error) or 'a call got no answer'}", file=sys.stderr)
         return 1
@@ -61,10 +68,32 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
         parser.error("--in-flight must be above 0")
     if arguments.running and arguments.members > 1:
         parser.error("--members does not change a node that is --running")
-    if arguments.all is not None:
-        for name in ("workload", "nodes", "members", "in_flight", "running", "plot"):
+    if arguments.sdk and arguments.vs not in (None, DBOS):
+        parser.error("--sdk compares only with DBOS: give --vs dbos")
+    if arguments.vs == DBOS and not arguments.sdk:
+        parser.error("DBOS is compared with the real SDK: add --sdk")
+    if arguments.vs == DBOS and find_spec("dbos") is None:
+        parser.error("DBOS is not installed: pip install -c constraints.txt -e '.[dbos]'")
+    if arguments.postgres and arguments.vs != DBOS:
+        parser.error("--postgres is the database of DBOS: add --sdk --vs dbos")
+    if arguments.sdk or arguments.all is not None:
+        fixed = ["workload", "nodes", "members", "in_flight", "running", "plot"]
+        for name in [*fixed, "all", "partitions"] if arguments.sdk else fixed:
             if getattr(arguments, name) != parser.get_default(name):
                 parser.error(f"a whole table has its own cases: omit --{name.replace('_', '-')}")
+
+
+def _compare_applications(arguments: argparse.Namespace) -> None:
+    with ExitStack() as stack:
+        postgres = Postgres(arguments.postgres) if arguments.postgres else None
+        if arguments.vs and not postgres:
+            postgres = stack.enter_context(local_postgres())
+        rounds, seconds = arguments.rounds, arguments.seconds
+        found = run(applications.measure(rounds, seconds, postgres, keep=arguments.keep))
+    if arguments.json:
+        print(json.dumps({"host": host_facts(), "set_ups": found}))
+    else:
+        print(applications.as_markdown(found))
 
 
 def _compare_servers(arguments: argparse.Namespace) -> None:
@@ -106,6 +135,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="WORKLOAD",
         help="print the manual's table as Markdown: all its rows, or those of these workloads",
     )
+    add("--sdk", action="store_true", help="print the table of applications on the Python SDK")
     add("--workload", choices=WORKLOADS, default="noop", help="what a call does (noop)")
     add("--nodes", type=int, default=1, help="nodes to start on this machine (1)")
     add("--members", type=int, default=1, help="members of each of our nodes (1)")
@@ -114,7 +144,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=float, default=3, help="length of one measurement (3)")
     add("--rounds", type=int, default=3, help="the median of the rounds counts (3)")
     add("--running", nargs=2, metavar=("INGRESS", "ADMIN"), help="URLs of a node on this machine")
-    add("--vs", type=shlex.split, metavar="COMMAND", help="another server, such as restate-server")
+    add("--vs", type=shlex.split, metavar="COMMAND", help="another server; with --sdk: dbos")
+    add("--postgres", metavar="URL", help="a database for DBOS (a new server on this machine)")
     add("--plot", type=Path, metavar="FILE", help="draw our rates as SVG")
     add("--keep", action="store_true", help="keep the data and logs of the nodes")
     add("--json", action="store_true", help="print all rounds as JSON instead of a table")

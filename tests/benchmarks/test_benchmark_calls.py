@@ -7,15 +7,19 @@ import json
 import subprocess
 import sys
 from contextlib import closing
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
 
+from benchmarks.calling import applications
 from benchmarks.calling.call_load import CallRound, caller_of
 from benchmarks.calling.cases import Case, all_cases, as_markdown
 from benchmarks.calling.duplex_service import duplex_service
+from benchmarks.calling.postgres import find_pg_ctl
 from benchmarks.calling.workloads import FANOUT, LARGE_BYTES, STEPS, WORKLOADS
+from benchmarks.calls import main
 from benchmarks.common.processes import free_ports
 from tests.process.node_processes import PROGRAMS, NodeProcess, end
 
@@ -59,6 +63,53 @@ def test_the_whole_table() -> None:
     assert done.returncode == 0, done.stderr
     titles = [line.split(" | ")[0] for line in done.stdout.splitlines()[2:-2]]
     assert titles == [f"| {case.title}" for case in all_cases()]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "remedy"),
+    [
+        ("--vs dbos", "add --sdk"),
+        ("--sdk --vs restate-server", "give --vs dbos"),
+        ("--sdk --postgres postgresql:///a", "add --sdk --vs dbos"),
+        ("--sdk --all", "omit --all"),
+        ("--all --in-flight 3", "omit --in-flight"),
+        ("--partitions 0", "--partitions must be above 0"),
+    ],
+)
+def test_options_that_conflict(
+    arguments: str, remedy: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Goal: no option is silently ignored. Method: a table."""
+    with pytest.raises(SystemExit):
+        main(arguments.split())
+    assert capsys.readouterr().err.endswith(f"{remedy}\n")
+
+
+def test_each_column_compares_with_the_better_dbos() -> None:
+    """Goal: the ratios do not flatter us. Method: one form has twice the figures of the other."""
+    values = dict(zip([applications.EMBEDDED, *applications.DBOS_FORMS], (1, 2, 4), strict=True))
+    found = {name: {key: [value] for key in applications.COLUMNS} for name, value in values.items()}
+    last_row = applications.as_markdown(found).splitlines()[-3]
+    assert last_row.split(" | ")[1:3] == ["0.50 (0.50–0.50)", "0.25 (0.25–0.25)"]
+
+
+HAS_DBOS = pytest.mark.skipif(
+    not (find_spec("dbos") and find_pg_ctl()), reason="needs the extra dbos, and PostgreSQL"
+)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=HAS_DBOS)])
+def test_applications(other: str) -> None:
+    """Goal: each set-up starts twice and serves calls. Method: one very short round."""
+    command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--json", *other.split()]
+    command += ["--rounds", "1", "--seconds", "0.3"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    set_ups = json.loads(done.stdout)["set_ups"]
+    assert len(set_ups) == (4 if other else 2)
+    assert all(found[key][0] > 0 for found in set_ups.values() for key in applications.COLUMNS)
 
 
 @pytest.mark.process
