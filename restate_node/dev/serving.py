@@ -22,8 +22,10 @@ from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
 
-SDK_LOGGERS: Final = ("restate.server", "restate.sessions._driver")
-"""They log a traceback for each failed attempt. `call_feed` prints each kind once."""
+SDK_LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
+"""They log a traceback for each failed attempt, and for each replay that a check ends.
+`call_feed` prints each kind of failure once.
+"""
 
 
 def load(target: str) -> AsgiApplication:

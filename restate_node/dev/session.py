@@ -1,6 +1,6 @@
 """One run of `restate-node dev`.
 
-    start the node ─▶ start the service ─▶ register it ─▶ retry what was failing
+    start the node ─▶ start the service ─▶ register it ─▶ check and retry calls
                               ▲                                       │
                               └──────── stop it ◀──── a save ◀────────┘
 
@@ -107,11 +107,21 @@ class Session:
         await self._wait_for_node()
         try:
             deployment = await self.admin.register(self.service.uri)
+            await self._pause_misfits(deployment["id"])
             retried = await self._retry(deployment["id"])
         except AdminFailed as failed:
             say(f"cannot register the service: {failed}; save a file to try again")
         else:
             self._announce(deployment["services"], retried)
+
+    async def _pause_misfits(self, deployment: str) -> None:
+        """Pause the open invocations that the new code no longer fits, and say which."""
+        try:
+            answer = await self.admin.request("POST", f"/deployments/{deployment}/pause-misfits")
+        except AdminFailed as failed:
+            say(f"open calls were not checked against the new code: {failed}")
+        else:
+            say(*answer["lines"])
 
     async def _retry(self, deployment: str) -> int:
         """Start the next attempt of each failing invocation now. Returns their number."""

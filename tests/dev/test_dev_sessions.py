@@ -145,6 +145,26 @@ def test_state_lasts_until_a_fresh_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_save_that_breaks_a_waiting_workflow(tmp_path: Path) -> None:
+    """Goal: the developer learns of it at once, and can undo it. How: rename a completed step."""
+    source = tmp_path / "shop.py"
+    waiting = ORDER.replace("    return await", '    print("waits")\n    return await')
+    save(source, SHOP + waiting)
+    with running((*DEV, "shop"), tmp_path) as dev:
+        ingress = ready(dev)
+        call(f"{ingress}/Order/1/run/send")
+        dev.expect("waits")
+        save(source, SHOP + waiting.replace('"reserve"', '"screen"'))
+        dev.expect("Order/run: paused 1 open invocation")
+        save(source, SHOP + waiting)
+        dev.expect("resumed 1 invocation")
+        call(f"{ingress}/Order/1/answer", "yes")
+        dev.expect("done +Order/1/run")
+        assert dev.printed.count("reserved") == 1
+        assert "Traceback" not in dev.printed
+
+
+@pytest.mark.slow
 def test_a_breakpoint_gets_the_keyboard(tmp_path: Path) -> None:
     """Goal: `breakpoint()` works in a handler. How: type a command for pdb, and continue."""
     save(tmp_path / "shop.py", SHOP.replace("    ctx.set(", "    breakpoint()\n    ctx.set("))
