@@ -51,6 +51,8 @@ class Load:
     """Nearly all values of handlers count as large, and are deleted soon without holders."""
     slots_max: int | None = None
     """A node runs only this many invocations at a time, so that a backlog builds up."""
+    has_moves: bool = False
+    """Operators move the invocations of a service between its versions."""
 
     def substitutions(self) -> list[Substitution]:
         """Replace constants of the product during a run."""
@@ -77,6 +79,7 @@ class Load:
 LOAD_PROBABILITY: Final = 0.6
 LIMITS_PROBABILITY: Final = 0.35
 FEW_SLOTS_PROBABILITY: Final = 0.15
+MOVES_PROBABILITY: Final = 0.3
 
 
 def choose_load(rng: Random) -> Load | None:
@@ -110,6 +113,13 @@ def with_few_slots(load: Load | None, rng: Random) -> Load | None:
     if load is None or rng.random() >= FEW_SLOTS_PROBABILITY:
         return load
     return replace(load, slots_max=rng.choice((4, 8)))
+
+
+def with_moves(load: Load | None, rng: Random) -> Load | None:
+    """In some runs with invocations, operators move them to other code."""
+    if load is None or rng.random() >= MOVES_PROBABILITY:
+        return load
+    return replace(load, has_moves=True)
 
 
 def _services(rng: Random) -> SimServiceOptions:

@@ -51,7 +51,7 @@ from restate_node.sim.history.events import (
 from restate_node.sim.history.invocations import InvocationAnswered
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
-from restate_node.sim.load import choose_load, with_few_slots, with_limits
+from restate_node.sim.load import choose_load, with_few_slots, with_limits, with_moves
 from restate_node.sim.members import with_members
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.operating.console import Console
@@ -62,6 +62,7 @@ from restate_node.sim.probes.cluster import Probes, RecordProbe, dump_state
 from restate_node.sim.probes.disks import survey_disks
 from restate_node.sim.probes.flow import FlowProbe
 from restate_node.sim.probes.invocations import JournalProbe
+from restate_node.sim.probes.moves import move_probe
 from restate_node.sim.running import run_to_end
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
@@ -76,6 +77,7 @@ from restate_node.sim.workloads import (
     beside_failing_disk,
     ingestion,
     invocations,
+    moving,
     schedules,
 )
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
@@ -155,6 +157,10 @@ class SimulatedRun:
         self.world = World(loop, setting, self.recorder, self.found, self._serve)
         self.stage.load = setting.scenario.load
         self.services = ServicePark(self.world.services, self._handlers().service(), ADDRESSES)
+        releases = moving.Release(
+            self.recorder, loop.streams.stream("releases"), SimClock(loop).unix_ms
+        )
+        releases.serve_all(self.world.services)
         self.ambush = Ambush(
             self.world, self.recorder, loop.streams.stream("ambush"), self.world.later
         )
@@ -212,7 +218,7 @@ class SimulatedRun:
         probes: list[RecordProbe] = []
         if (load := self.stage.load) is not None:
             others += [*load.substitutions(), arrival_probe(self.recorder)]
-            probes.append(JournalProbe(self.recorder))
+            probes += [JournalProbe(self.recorder), move_probe(self.recorder)]
             if load.limits_seed is not None:
                 probes.append(FlowProbe(self.recorder))
         if self.scenario.has_ingestion:
@@ -457,6 +463,7 @@ def _scenario(streams: Streams) -> Scenario:
     if streams.stream("ingestion").random() < ingestion.PROBABILITY:
         scenario = replace(scenario, has_ingestion=True)
     load = with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
+    load = with_moves(load, streams.stream("moves"))
     return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 
 

@@ -110,7 +110,14 @@ MEDDLED = (
     Budget(seconds=6),
     (),
 )
+MOVING = (
+    WorldOptions(scenario=Scenario(load=Load((Kind.ONCE,), 0.2, has_moves=True))),
+    Budget(seconds=10),
+    (),
+)
 OCCASIONS = {
+    "move-ignores-growth": MOVING,
+    "move-wakes": MOVING,
     "read-only-in-nodesets": OPERATED,
     "drained-worker-is-eligible": OPERATED,
     "restart-is-only-said": MEDDLED,
@@ -201,6 +208,8 @@ CHECKERS = {
     "drained-worker-is-eligible": "C3",
     "silence-is-health": "H1",
     "one-slot-too-many": "F1",
+    "move-ignores-growth": "R1",
+    "move-wakes": "R1",
     "update-forgets-waiting-run": "T1",
 }
 """For some of them, the checker that must report it."""

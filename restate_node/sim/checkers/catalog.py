@@ -27,6 +27,7 @@ from restate_node.sim.checkers import (
     leaders_wanted,
     limits_hold,
     moments_once,
+    moves_fit,
     no_change_when_quiet,
     nodesets_satisfy,
     offsets_once,
@@ -99,6 +100,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     status_honest.CHECKER,
     moments_once.CHECKER,
     offsets_once.CHECKER,
+    moves_fit.CHECKER,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong
 results.

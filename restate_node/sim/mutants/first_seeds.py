@@ -74,6 +74,8 @@ RARE: Final = (
     "leaders-pile-up",
     "lost-outbox-message",
     "lowering-is-ignored",
+    "move-ignores-growth",
+    "move-wakes",
     "older-copy-serves",
     "one-slot-too-many",
     "raft-commits-alone",

@@ -12,6 +12,7 @@ from restate_node.sim.workloads import (
     log_tails,
     log_trims,
     meddling,
+    moving,
     partition_watch,
     register_patches,
     registers,
@@ -36,5 +37,6 @@ INVOKING: Final[tuple[Client, ...]] = (
     meddling.run,
     limits.run,
     register_patches.run,
+    moving.run,
 )
 """Clients in runs with invocations."""

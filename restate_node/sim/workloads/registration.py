@@ -27,12 +27,15 @@ from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.options.choices import OnAttemptsExhausted
+from restate_node.types.textual_ids import IdKind, id_text
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import decode_schema, encode_schema
 
 OBJECTS: Final = "http://objects:9080"
 PROGRAMS: Final = "http://programs:9080"
 ADDRESSES: Final = (OBJECTS, PROGRAMS)
+RELEASES: Final = {id_text(IdKind.DEPLOYMENT, n): f"http://release-{n}:9080" for n in (1, 2, 3)}
+"""The versions of the service in `moving`."""
 RETRY_SECONDS: Final = 0.5
 
 EXCLUSIVE, SHARED = TargetKind.OBJECT_EXCLUSIVE, TargetKind.OBJECT_SHARED
@@ -66,10 +69,13 @@ def schema(load: Load) -> Schema:
     kept_ms = int(JOURNAL_KEPT_SECONDS * 1000) if load.meddling_probability else 0
     of_programs = replace(overrides, journal_retention_ms=kept_ms)
     objects, programs = load.versions
-    deployments = (
+    deployments = [
         deployment_of("dp_objects", OBJECTS, objects, _OBJECTS, overrides),
         deployment_of("dp_programs", PROGRAMS, programs, _PROGRAMS, of_programs),
-    )
+    ]
+    if load.has_moves:
+        release = {"Release": {"run": PLAIN}}
+        deployments += [deployment_of(*at, programs, release, overrides) for at in RELEASES.items()]
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
 
 

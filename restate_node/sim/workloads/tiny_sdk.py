@@ -46,6 +46,7 @@ CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
 VERSIONS: Final = (5, 6, 7)
 CANCEL: Final = SignalIndex(1)
 FIRST_AWAKEABLE: Final = 17
+JOURNAL_MISMATCH: Final = 570
 CHANGING: Final = (
     MessageType.SLEEP_COMMAND,
     MessageType.GET_EAGER_STATE_COMMAND,
@@ -84,6 +85,19 @@ class Stumbles(RuntimeError):
 
 class Broken(Exception):
     """The server violated the protocol."""
+
+
+class Differs(Broken):
+    """The handler has issued another command than the journal has."""
+
+    def __init__(self, text: str, index: int, kind: MessageType, issued: Message) -> None:
+        super().__init__(text)
+        self.report = pb.ErrorMessage(
+            code=JOURNAL_MISMATCH,
+            related_command_index=index,
+            related_command_type=kind,
+            related_command_name=getattr(issued, "name", None),
+        )
 
 
 class Conversation:
@@ -158,10 +172,9 @@ class Conversation:
             return payload
         replayed = self._replay.popleft()
         if replayed.kind != kind or (kind not in CHANGING and replayed.payload != payload):
-            raise Broken(
-                f"the journal has {replayed.kind:#06x} {replayed.payload!r} where the handler "
-                f"wrote {kind.name} {payload!r}"
-            )
+            found = f"the journal has {replayed.kind:#06x} {replayed.payload!r}"
+            text = f"{found} where the handler wrote {kind.name} {payload!r}"
+            raise Differs(text, self._commands - 1, kind, message)
         return replayed.payload
 
     def next_completion(self) -> int:
@@ -191,10 +204,10 @@ class Conversation:
 
     # ------------------------------------------------------------ what handlers do
 
-    async def run(self, work: Callable[[], bytes]) -> bytes:
+    async def run(self, work: Callable[[], bytes], name: str = "step") -> bytes:
         """Run a side effect and store its result."""
         number = self.next_completion()
-        message = pb.RunCommandMessage(result_completion_id=number, name="step")
+        message = pb.RunCommandMessage(result_completion_id=number, name=name)
         self.command(MessageType.RUN_COMMAND, message)
         if CompletionId(number) not in self._known:
             try:
@@ -411,8 +424,9 @@ class Conversation:
             _fill(message, awaited)
         self._call.send(encode_frame(MessageType.SUSPENSION, message.SerializeToString()))
 
-    def fail(self, text: str, *, pauses: bool = False) -> None:
-        message = pb.ErrorMessage(code=500, message=text)
+    def fail(self, error: Exception, *, pauses: bool = False) -> None:
+        message = error.report if isinstance(error, Differs) else pb.ErrorMessage(code=500)
+        message.message = str(error)
         if pauses and self.version >= 7:
             message.behavior = pb.PAUSE
         self._call.send(encode_frame(MessageType.ERROR, message.SerializeToString()))
@@ -554,19 +568,20 @@ def served(handlers: dict[str, Handler], on_broken: OnBroken | None = None) -> S
         handler = handlers[call.head.path.removeprefix("/invoke/")]
         try:
             await conversation.begin()
-            conversation.end(await handler(conversation))
+            try:
+                conversation.end(await handler(conversation))
+            except Cancelled:
+                conversation.end_cancelled()
         except Suspends as waits:
             conversation.suspend(waits.awaited)
-        except Cancelled:
-            conversation.end_cancelled()
         except Broken as broken:
             if on_broken is None:
                 raise
             on_broken(conversation.invocation, str(broken))
-            conversation.fail(str(broken))
+            conversation.fail(broken)
         except Stumbles as stumble:
-            conversation.fail(str(stumble), pauses=stumble.pauses)
+            conversation.fail(stumble, pauses=stumble.pauses)
         except RuntimeError as error:
-            conversation.fail(str(error))
+            conversation.fail(error)
 
     return service

@@ -40,6 +40,7 @@ from tests.sim.checkers import (
     ingestion_histories,
     invocation_histories,
     link_histories,
+    move_histories,
     schedule_histories,
 )
 
@@ -242,6 +243,8 @@ BAD: dict[str, list[list[Event]]] = {
 
 GOOD |= cluster_histories.GOOD | invocation_histories.GOOD | schedule_histories.GOOD
 BAD |= cluster_histories.BAD | invocation_histories.BAD | schedule_histories.BAD
+GOOD |= move_histories.GOOD
+BAD |= move_histories.BAD
 GOOD |= link_histories.GOOD
 BAD |= link_histories.BAD
 GOOD |= disk_histories.GOOD

@@ -1,0 +1,28 @@
+"""Deliberate bugs in checks of journals, and in moves to other code."""
+
+from __future__ import annotations
+
+from restate_node.protocol.partition.commands import repin
+from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
+from restate_node.protocol.partition.lifecycle import run
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
+from restate_node.runtime.simulated.substitution import Original
+from restate_node.sim.mutant import mutant
+from restate_node.types.wal import Repinning
+
+
+@mutant(repin, "is_as_checked")
+def move_ignores_growth(_: Original, record: InvocationRecord, change: Repinning) -> bool:
+    """An invocation moves although its journal has grown since the check (R1)."""
+    return record.random_seed == change.random_seed
+
+
+@mutant(repin, "_repin")
+def move_wakes(inner: Original, machine: Machine, change: Repinning) -> object:
+    """A move starts a suspended invocation, as a resume does (R1)."""
+    status = inner(machine, change)
+    record = find_invocation(machine.rows, change.invocation)
+    if record is not None and record.stage is Stage.SUSPENDED:
+        run(machine, change.invocation, record)
+    return status
