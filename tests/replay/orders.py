@@ -8,6 +8,9 @@ from typing import Any
 
 import restate as sdk
 
+from tests.process.node_processes import READY_WITHIN_S, eventually, http
+from tests.process.sdk_services import serve_application
+
 KINDS = ("runs", "fails", "waits")
 """The three orders of the trial: inside a step, failing in a step, and waiting for an approval."""
 INACTIVITY_S = 10
@@ -22,6 +25,12 @@ class Shop:
         self.headers: list[dict[str, str]] = []
         self.services = [self._order(), self._mail()]
         self.app: Any = sdk.app(self.services)
+
+    def serve(self) -> str:
+        """The address at which it answers until the tests end."""
+        address = serve_application(self.app)
+        eventually(lambda: http(f"{address}/health")[0] == 200, READY_WITHIN_S, "the shop listens")
+        return address
 
     async def _step(self, name: str, kind: str) -> dict[str, str]:
         self.steps.append(name)

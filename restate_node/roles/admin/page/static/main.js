@@ -17,6 +17,7 @@ import { Poller } from "./poller.js";
 import { health } from "./problems.js";
 import { loadSession, serviceNamed, session } from "./session.js";
 import { keep, recall } from "./storage.js";
+import { checkView } from "./views/check.js";
 import { clusterView } from "./views/cluster.js";
 import { flowView } from "./views/flow.js";
 import { invocationView } from "./views/invocation.js";
@@ -41,6 +42,7 @@ const SECTIONS = [
   { path: "flow", label: "Flow control", list: flowView },
   { path: "cluster", label: "Cluster", list: clusterView },
   { path: "sql", label: "SQL", list: sqlView },
+  { path: "check", list: checkView },
   { path: "register", list: registerView },
   { path: "schedule-form", list: scheduleForm },
 ];

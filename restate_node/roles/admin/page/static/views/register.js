@@ -15,6 +15,7 @@ import {
   field,
   heading,
   input,
+  link,
   notice,
   submit,
   table,
@@ -98,7 +99,11 @@ export function registerView({ address = "" }) {
               "warn",
               h("p", "This address is registered already. Nothing changes until you overwrite it."),
               differences && h("p", `What differs: ${differences.join("; ")}.`),
-              h("p", "Overwriting can break invocations that run on it."),
+              h(
+                "p",
+                "Overwriting can break invocations that run on it: ",
+                link(to("check", { address: body.uri ?? body.arn }), "find out which"),
+              ),
             )
           : h(
               "p",
@@ -123,11 +128,15 @@ export function registerView({ address = "" }) {
   return { title: "Register", render, hasDraft: () => form.headers !== "" };
 }
 
-function bodyOf({ address, headers, role, use_http_11, breaking }) {
+/** The fields of a request that say where the code is. */
+export function placeOf({ address, role }) {
   const text = address.trim();
-  const place = text.startsWith("arn:")
+  return text.startsWith("arn:")
     ? { arn: text, assume_role_arn: role || null }
     : { uri: text.includes("://") ? text : `http://${text}` };
+}
+
+function bodyOf({ headers, use_http_11, breaking, ...form }) {
   const pairs = headers
     .split("\n")
     .filter((line) => line.trim())
@@ -136,7 +145,8 @@ function bodyOf({ address, headers, role, use_http_11, breaking }) {
       if (!found) throw new Error("Write each header as name: value.");
       return found.slice(1);
     });
-  return { ...place, use_http_11, breaking, additional_headers: Object.fromEntries(pairs) };
+  const additional_headers = Object.fromEntries(pairs);
+  return { ...placeOf(form), use_http_11, breaking, additional_headers };
 }
 
 function handlerChanges(service) {

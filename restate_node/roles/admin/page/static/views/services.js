@@ -25,7 +25,7 @@ import { firstSteps } from "./first_steps.js";
 const ROWS_MAX = 100;
 
 export const kindOf = ({ ty }) => (ty === "VirtualObject" ? "Virtual object" : ty);
-const addressOf = (deployment) => deployment.uri ?? deployment.arn;
+export const addressOf = (deployment) => deployment.uri ?? deployment.arn;
 const servedBy = ({ id }) => session.services.filter((service) => service.deployment_id === id);
 
 export function servicesView() {
@@ -117,6 +117,8 @@ const DEPLOYMENT_COLUMNS = [
       h(
         ".actions",
         h("a.button.small", { href: to("invocations", { deployment: one.id }) }, "Invocations"),
+        may("admin") &&
+          h("a.button.small", { href: to("check", { from: one.id }) }, "Check new code"),
         may("admin") && button("Remove…", () => confirmRemoval(one), { class: "small" }),
       ),
     "wide",

@@ -1,0 +1,129 @@
+// Replays the open invocations of a deployment against other code, and lists those that it breaks.
+
+import { toInvocation, toSchedule } from "../address.js";
+import { request } from "../api.js";
+import { h, redraw } from "../dom.js";
+import { count, number, shortId, sum } from "../format.js";
+import { deploymentOf, may } from "../session.js";
+import {
+  card,
+  checkbox,
+  failure,
+  heading,
+  input,
+  link,
+  muted,
+  notice,
+  submit,
+  table,
+  task,
+} from "../widgets.js";
+import { placeOf } from "./register.js";
+import { addressOf } from "./services.js";
+
+const GROUPS_MAX = 100;
+const IDS_MAX = 5;
+const NOUNS = { open: "open invocation", delayed: "delayed call", schedule: "schedule" };
+
+/** A link from elsewhere only fills the field. It must not make the node call an address. */
+export function checkView({ from, address = "" }) {
+  const [form, openedAt] = [{ address }, location.hash];
+  let report = null;
+
+  const checking = task(async () => {
+    const body = { ...placeOf(form), from, use_http_11: form.use_http_11 || null };
+    report = { fit: 0, misfits: new Map(), skipped: new Map(), isComplete: false };
+    while (!report.isComplete && location.hash === openedAt) {
+      const page = await request("POST", "deployments/check", body);
+      add(report, page);
+      body.after = page.next;
+      redraw();
+    }
+  });
+
+  const fields = () =>
+    h(
+      "form.card.body.stack",
+      { onsubmit: checking.run },
+      h(
+        ".fields",
+        input("Address of the new code", form, "address", {
+          required: true,
+          placeholder: "http://localhost:9081; it need not be registered",
+        }),
+        submit("Check", checking),
+      ),
+      checkbox("The service speaks only HTTP/1.1", form, "use_http_11"),
+      h(
+        "p.muted",
+        "No step runs, and nothing is stored. Code outside steps does run. ",
+        "A journal that fits proves nothing about the code after its last entry, or inside steps.",
+      ),
+      failure(checking.error),
+    );
+
+  const source = () => (deploymentOf(from) ? addressOf(deploymentOf(from)) : from);
+  const render = () => [
+    heading("Check new code", `Against the open invocations of ${source() ?? "its services"}`),
+    may("admin") ? fields() : notice("quiet", "You may not check code here."),
+    report && !checking.error && result(report),
+  ];
+  return { title: "Check new code", render };
+}
+
+/** Groups as `CheckReport` does, but keeps only the ids that the view shows. */
+function add(report, { fit, misfits, skipped, next }) {
+  report.fit += fit;
+  report.isComplete = next === null;
+  for (const group of misfits) {
+    const { handler, subject, deployment, misfit } = group;
+    const key = JSON.stringify([handler, subject, deployment, misfit.now, misfit.recorded]);
+    const known = report.misfits.get(key) ?? { ...group, key, count: 0, ids: [] };
+    const ids = [...known.ids, ...group.ids].slice(0, IDS_MAX);
+    report.misfits.set(key, { ...known, count: known.count + group.count, ids });
+  }
+  for (const one of skipped) {
+    const before = report.skipped.get(one.handler)?.count ?? 0;
+    report.skipped.set(one.handler, { ...one, count: before + one.count });
+  }
+}
+
+function result({ fit, misfits, skipped, isComplete }) {
+  const groups = [...misfits.values()].sort((one, other) => other.count - one.count);
+  const others = sum(groups.map((group) => group.count));
+  const totals = `${number(fit)} fit, ${number(others)} do not`;
+  return [
+    isComplete
+      ? notice(others ? "bad" : "good", `Checked: ${totals}.`)
+      : notice("quiet", `Checking: ${totals} so far.`),
+    [...skipped.values()].map((one) =>
+      notice("warn", `${one.handler}: skipped ${count(one.count, "invocation")}: ${one.reason}.`),
+    ),
+    others > 0 &&
+      card(
+        "What does not fit",
+        groups.length > GROUPS_MAX && `${GROUPS_MAX} of ${groups.length} groups`,
+        table(groups.slice(0, GROUPS_MAX), COLUMNS, ({ key }) => key),
+      ),
+  ];
+}
+
+const reason = ({ misfit: { entry, recorded, now, detail } }) => [
+  recorded ? `entry ${entry} is ${recorded}, but ${now}` : now,
+  detail && h("p", muted(detail)),
+];
+
+const examples = ({ subject, ids }) =>
+  h(
+    ".actions",
+    ids.map((id) =>
+      subject === "schedule" ? link(toSchedule(id), id) : link(toInvocation(id), shortId(id)),
+    ),
+  );
+
+const COLUMNS = [
+  ["Handler", ({ handler }) => h("strong", handler)],
+  ["Concerns", (group) => count(group.count, NOUNS[group.subject])],
+  ["Reason", reason, "wide"],
+  ["Such as", examples, "wide"],
+];
