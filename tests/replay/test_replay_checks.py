@@ -9,6 +9,7 @@ from base64 import b64decode
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
@@ -22,6 +23,7 @@ from restate_node.roles.admin.replay import checks as pages
 from restate_node.roles.admin.replay import replayer, stored
 from restate_node.roles.admin.replay.checks import CheckRefused, Checks
 from restate_node.roles.admin.replay.uses import deployment_uses
+from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.testing import Cluster, DoesNotFit, Invocation, NotPossible
 from restate_node.types.data_format import Format
 from restate_node.types.execution.replay_documents import (
@@ -304,6 +306,28 @@ async def test_misfits_pause_until_they_fit_again(restate: Cluster) -> None:
     lines = await on_node(restate, lambda node: pause_misfits(node, known.id))
     assert lines == ["resumed 2 invocations that the code fits again"]
     assert [status == "paused" for status, _ in (await status_of(made)).values()] == [0, 0, 1]
+
+
+async def test_misfits_pause_during_an_attempt(restate: Cluster) -> None:
+    """Goal: a caller can reach the code by a transport of its own, and the pause waits for no
+    attempt. Method: a transport that leads to other code, and an order inside a step.
+    """
+    made = await orders(restate, "runs")
+    (known,) = await uses(restate)
+    changed = (await restate.register(Shop("step renamed").app)).uri
+
+    async def ask(node: Node) -> list[str]:
+        usual: Any = node.ports.services
+
+        def open_changed(address: EndpointAddress, head: RequestHead) -> Any:
+            return usual.open(replace(address, uri=changed), head)
+
+        transport: Any = SimpleNamespace(open=open_changed)
+        return await pause_misfits(node, known.id, transport)
+
+    (line,) = await on_node(restate, ask)
+    assert line.startswith("Order/run: paused 1 open invocation")
+    assert await status_of(made) == {"runs": ("paused", known.id)}
 
 
 async def test_an_export_is_a_regression_test(restate: Cluster, tmp_path: Path) -> None:

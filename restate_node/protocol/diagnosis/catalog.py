@@ -183,7 +183,8 @@ class Code(Enum):
     JOURNAL_MISMATCH = (
         "The code of a handler no longer matches the journals of invocations that have begun.",
         "Deploy the former code again, and make it deterministic. Or "
-        "[restart or kill](invocations.md) these invocations.",
+        "[restart or kill](invocations.md) these invocations. "
+        "[`restatectl deployments check`](changing-code.md) also finds those that still wait.",
     )
     HANDLER_FAILS = (
         "Invocations have been retried without progress for ten seconds or more.",

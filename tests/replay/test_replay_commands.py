@@ -1,0 +1,146 @@
+"""`restatectl deployments` and `invocations export`, at real nodes."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.access.guarded_node import wait_for_line
+from tests.page import shop
+from tests.page.shop import WITHIN_S, call, send
+from tests.ports import HOST, free_ports
+from tests.process.endpoint import counter_endpoint
+from tests.process.node_processes import NodeProcess, end, eventually, http
+from tests.process.released import unpack_release
+from tests.process.sdk_services import serve_here
+from tests.process.test_three_nodes import trio
+from tests.replay.orders import Shop
+
+pytestmark = pytest.mark.process
+
+NO_DEPLOYMENT, NO_INVOCATION = "dp_1" + "0" * 22, "inv_1" + "0" * 33
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with shop.cluster(tmp_path_factory.mktemp("replays"), 1) as [started]:
+        shop.register(started, serve_here(shop.greeter))
+        yield started
+
+
+def waiting_order(node: NodeProcess, key: str) -> tuple[str, str]:
+    """The ids of a new deployment, and of an order that waits on it."""
+    code = Shop()
+    shop.register(node, code.serve())
+    order = send(node, f"Order/{key}/run", "waits")
+
+    def waits() -> bool:
+        return b"GetPromise" in http(f"{node.admin}/invocations/{order}/journal")[1]
+
+    eventually(waits, WITHIN_S, "the order waits", [node])
+    return node.ctl_json("deployments", "list")["deployments"][-1]["id"], order
+
+
+def test_bad_arguments_get_one_line(node: NodeProcess) -> None:
+    """Goal: each mistake is named, and none is a pass. Method: a table of commands."""
+    known = node.ctl_json("deployments", "list")["deployments"][0]
+    closed = f"http://{HOST}:{free_ports(1)[0]}"
+    for *arguments, expected in (
+        ("check", "no address", "no address"),
+        ("check", closed, "error when calling"),
+        ("check", node.admin, "--use-http1.1", "status code 404"),
+        ("check", known["address"], "--from", NO_DEPLOYMENT, "there is no deployment"),
+        ("move", "old", "is not such an id"),
+        ("move", NO_DEPLOYMENT, "there is no deployment"),
+        ("move", known["id"], "register the new code first"),
+        ("move", known["id"], "--to", known["id"], "cannot move to itself"),
+        ("point", NO_DEPLOYMENT, closed, "there is no deployment"),
+        ("point", known["id"], closed, "error when calling"),
+        ("point", known["id"], counter_endpoint(), "--use-http1.1", "Greeter"),
+    ):
+        assert expected in node.ctl("deployments", *arguments).refused(), arguments
+    assert "does not exist" in node.ctl("invocations", "export", NO_INVOCATION).refused()
+    assert node.ctl_json("deployments", "list")["deployments"][0] == known
+
+
+def test_bad_requests_are_refused(node: NodeProcess) -> None:
+    """Goal: no body causes an internal error. Method: a table of them."""
+    uri = Shop().serve()
+    for body, status in (
+        ({}, 422),
+        ({"uri": uri, "deployment": NO_DEPLOYMENT}, 422),
+        ({"uri": uri, "completed": -1}, 422),
+        ({"uri": uri, "form": NO_DEPLOYMENT}, 422),
+        ({"uri": uri, "after": "ä"}, 400),
+        ({"uri": uri, "after": "kgDEAf8="}, 200),  # A position that no page has returned.
+    ):
+        answer = http(f"{node.admin}/deployments/check", json.dumps(body).encode(), WITHIN_S)
+        assert answer[0] == status, (body, answer)
+
+
+def test_what_leaves_or_changes_is_audited(node: NodeProcess) -> None:
+    """Goal: the trail names addresses, without passwords, and ids. Method: both ports."""
+    old, order = waiting_order(node, "audited")
+    address = Shop().serve()
+    secret = address.replace("//", "//ann:hunter2@")
+    assert node.ctl_json("deployments", "check", secret, "--from", old)["fit"] == 1
+    wait_for_line(node, "audit", "Check", address.removeprefix("http://"))
+    http(f"{node.admin}/deployments/check", json.dumps({"uri": secret}).encode(), WITHIN_S)
+    wait_for_line(node, "audit", "check_deployment", address.removeprefix("http://"))
+    assert json.loads(node.ctl("invocations", "export", order, order).out)["key"] == "audited"
+    wait_for_line(node, "audit", "Export", order)
+    wait_for_line(node, "audit", "export_journal", order)
+    shop.register(node, address)
+    eventually(lambda: node.ctl("deployments", "move", old).code == 0, WITHIN_S, "moved", [node])
+    wait_for_line(node, "audit", "Move", old)
+    uses = {one["id"]: one for one in node.ctl_json("deployments", "list")["deployments"]}
+    assert uses[old]["removable"]
+    assert "hunter2" not in node.log.read_text("utf-8")
+
+
+def test_a_deployment_gets_a_new_address(node: NodeProcess) -> None:
+    """Goal: its open invocations continue there. Method: other code with one more step."""
+    deployment, order = waiting_order(node, "pointed")
+    node.ctl_json("invocations", "pause", order)
+    code = Shop("step added at the end")
+    node.ctl_json("deployments", "point", deployment, code.serve())
+    wait_for_line(node, "audit", "Point", deployment)
+    send(node, "Order/pointed/approve")
+    node.ctl_json("invocations", "resume", order)
+    eventually(lambda: code.steps == ["audit"], WITHIN_S, "the order continues", [node])
+
+
+@pytest.mark.slow
+def test_an_address_that_hangs(node: NodeProcess) -> None:
+    """Goal: it costs a timeout, and calls go on. Method: a socket that never answers."""
+    with socket.create_server((HOST, 0)) as silent, ThreadPoolExecutor() as threads:
+        address = f"http://{HOST}:{silent.getsockname()[1]}"
+        checking = threads.submit(node.ctl, "deployments", "check", address)
+        silent.settimeout(WITHIN_S)
+        with silent.accept()[0]:
+            assert call(node, "Greeter/greet", "Ada") == "Hello Ada"
+            assert address in checking.result().refused()
+
+
+@pytest.mark.slow
+def test_a_cluster_with_an_older_node(tmp_path: Path) -> None:
+    """Goal: both kinds of node refuse in one line. Method: one of three runs 0.3.0."""
+    nodes = trio(tmp_path)
+    nodes[0].release = unpack_release(tmp_path / "release", "0.3.0")
+    try:
+        for node in [node.start() for node in nodes]:
+            node.wait_ready()
+        for node in nodes[:2]:
+            for command in (
+                ("deployments", "check", counter_endpoint(), "--use-http1.1"),
+                ("deployments", "move", NO_DEPLOYMENT),
+                ("invocations", "export", NO_INVOCATION),
+            ):
+                assert "0.4.0 or newer" in node.ctl(*command).refused(), command
+    finally:
+        end(nodes)
