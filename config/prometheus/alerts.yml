@@ -73,6 +73,20 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the attempts in {{ $labels.cluster_name }} fail"
           description: "`restate invocations list --status backing-off` shows the handlers and their errors."
 
+      # A series begins with its first incident, in which `increase` sees no rise.
+      - alert: RestateInvocationsFail
+        expr: |
+          sum by (cluster_name, rpc_service, status) (
+            (restate_invocation_incidents_total unless restate_invocation_incidents_total offset 10m)
+            or increase(restate_invocation_incidents_total[10m])
+          ) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Invocations of {{ $labels.rpc_service }} in {{ $labels.cluster_name }} have {{ $labels.status }}"
+          description: "Look for `invocation failed` and `invocation paused` in the logs of the workers."
+
       # A quiet partition needs no new snapshot. Keep both numbers above your snapshot intervals.
       - alert: RestateSnapshotsTooOld
         expr: |

@@ -58,6 +58,8 @@ class Feature(Enum):
     READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCopy.rows`)"
     LAZY_STATE = Format.FOURTH, "large objects are read lazily (`protocol.invocation.preload`)"
     DRILLS = Format.FOURTH, "leaders hash their rows for a drill (`messages.backups.HashStore`)"
+    HOOKS = Format.FOURTH, "events for the hooks of failures (`protocol.partition.incidents`)"
+    RESTARTS = Format.FOURTH, "links of restarts, and workflows under new keys (`wal.Restart`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

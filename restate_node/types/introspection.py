@@ -150,7 +150,7 @@ SYS_INVOCATION = _table(
     last_failure_related_entry_type last_failure_related_command_index:u64
     last_failure_related_command_name last_failure_related_command_type
     last_awaiting_on_future_json status completion_result completion_failure
-    last_operation last_operation_by operations_json last_failure_count:u64
+    last_operation last_operation_by operations_json last_failure_count:u64 restarted_as
     """,
     id_column="id",
     service_column="target_service_name",

@@ -25,6 +25,13 @@ INVOCATIONS_FAILED: Final = _INVOCATIONS.counter(
     "rpc_service",
     "rpc_method",
 )
+INCIDENTS: Final = _INVOCATIONS.counter(
+    "restate_invocation_incidents_total",
+    "Invocations that `failed` for good, or were `paused` after failed attempts. A cancel, a kill "
+    "or a pause by hand does not count.",
+    "rpc_service",
+    "status",
+)
 QUEUE_LENGTH: Final = _INVOCATIONS.gauge(
     "restate_invocation_queue_length",
     "Invocations that wait for their turn. They wait for a key, a slot or a limit; in a scope also "

@@ -37,7 +37,7 @@ from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.large_values import Piece
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import Change, Moment
-from restate_node.types.execution.targets import TargetKind
+from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
 from restate_node.types.log.offsets import Lsn
@@ -279,6 +279,21 @@ class AttemptProgress(Whole, frozen=True, tag="attempt"):
     events: tuple[JournalEvent, ...] = ()
 
 
+class Hook(msgspec.Struct, frozen=True, array_like=True):
+    """The call that announces a failure. The leader has looked up its handler, as for `Callee`."""
+
+    invocation: RawInvocationId
+    target: Target
+    retention: Retention
+
+
+class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-hook"):
+    """The last report of a run that may pause or fail its invocation."""
+
+    since = Feature.HOOKS.since
+    hook: Hook | None = None
+
+
 class Notify(Whole, frozen=True, tag="notify"):
     """Send a signal to an invocation."""
 
@@ -369,6 +384,57 @@ class Repin(Whole, frozen=True, tag="repin"):
     change: Repinning
 
 
+class Restart(OperateAs, frozen=True, tag="restart"):
+    """A restart that the former invocation notes. With `key` a workflow continues under that key,
+    which determines its id. `new_invocation` then only identifies the request.
+    """
+
+    since = Feature.RESTARTS.since
+    key: str | None = None
+
+
+class KeptEntry(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """An entry of the former journal, and when it was added."""
+
+    entry: Entry
+    at_ms: int
+
+
+class KeptPromise(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """A promise of the former key that was completed when the journal had that many entries."""
+
+    name: str
+    outcome: Outcome
+    entries: int
+
+
+class CarryOver(Whole, frozen=True, tag="carry-over"):
+    """One part of a workflow, for the partition of its new key. `ContinueWorkflow` follows them."""
+
+    since = Feature.RESTARTS.since
+    invocation: RawInvocationId
+    new_invocation: RawInvocationId
+    number: int
+    part: KeptEntry | KeptPromise
+
+
+class ContinueWorkflow(Whole, frozen=True, tag="continue-workflow"):
+    """Begin a workflow with the parts that were carried over, unless its key is taken."""
+
+    since = Feature.RESTARTS.since
+    request: Restart
+    invocation: Invocation
+    pinned: Pinned | None
+
+
+class WorkflowContinued(Whole, frozen=True, tag="workflow-continued"):
+    """The answer to `ContinueWorkflow`. Without `new_invocation`, the key was taken."""
+
+    since = Feature.RESTARTS.since
+    request: Restart
+    new_invocation: RawInvocationId | None
+
+
 class ChangeRules(Whole, frozen=True, tag="change-rules"):
     """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
     that version of the rule book.
@@ -443,6 +509,7 @@ Command: TypeAlias = (
     | IngestWithBookmark
     | DrainBacklog
     | AttemptProgress
+    | AttemptProgressWithHook
     | Notify
     | NotifyInPieces
     | Respond
@@ -451,6 +518,10 @@ Command: TypeAlias = (
     | Operate
     | OperateAs
     | Repin
+    | Restart
+    | CarryOver
+    | ContinueWorkflow
+    | WorkflowContinued
     | ChangeRules
     | PauseQueue
     | FireTimer

@@ -19,6 +19,8 @@ import msgspec
 
 from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.decoding import is_newer
+from restate_node.types.execution.invocations import Origin
+from restate_node.types.execution.journal import MessageType
 from restate_node.types.execution.schedules import Update
 from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.wal import (
@@ -45,6 +47,7 @@ Release 0.1.0 can read smaller ones, so most clusters can go back to it.
 TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Command))
 
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
+_COMPLETE_PROMISE: Final = int(MessageType.COMPLETE_PROMISE_COMMAND)
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
 _FORMATS: Final = frozenset(map(int, Format))
@@ -61,12 +64,18 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
     is_large_report = len(payload) > LARGE_BYTES and isinstance(command, AttemptProgress)
     if is_large_report and known >= Feature.LARGE_RESULTS.since:
         needed = max(needed, Feature.LARGE_RESULTS.since)
+    if type(command) is AttemptProgress and known >= Feature.RESTARTS.since:
+        for entry in command.entries:
+            if entry.kind == _COMPLETE_PROMISE:  # Format 4 notes when a promise was completed.
+                needed = max(needed, Feature.RESTARTS.since)
     return _PREFIXES[needed] + payload
 
 
 def _lowest_format(command: Command) -> Format:
     """The format that introduced the command, or the newest feature that it contains."""
     if type(command) is Invoke:
+        if command.invocation.origin is Origin.HOOK:
+            return Feature.HOOKS.since
         if command.invocation.pieces > 0:
             return Feature.PIECES.since
         if command.invocation.target.scope is not None:

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from restate_node.protocol.partition import (
     backlog_table,
     bookmark_table,
+    carried_table,
     invocation_table,
     journal_table,
     promise_table,
@@ -52,6 +53,7 @@ _BY_ID: Final = (
     journal_table.ENTRY,
     journal_table.NOTIFICATION,
     journal_table.EVENT,
+    carried_table.CARRIED,
     tree.COUNTER,
     tree.QUEUE,
     tree.TICKET,

@@ -218,6 +218,11 @@ class Code(Enum):
         "A schedule has missed two moments or more, or its leader has paused it.",
         "Usually the previous run is still going; see [Schedules](schedules.md).",
     )
+    HOOK_UNUSABLE = (
+        "A service or `default-on-failure` names a hook that cannot be called.",
+        "Register the hook, or correct its name. Until then no event is sent; see "
+        "[Failures](failures.md).",
+    )
     REPOSITORY_FAILS = (
         "Workers cannot read or write the repository of snapshots.",
         "Fix the object store, or the options of `[worker.snapshots]`. Until then the logs are "

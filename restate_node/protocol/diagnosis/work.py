@@ -243,6 +243,18 @@ def schedules(situation: Situation) -> Iterator[Finding]:
         )
 
 
+def hooks(situation: Situation) -> Iterator[Finding]:
+    problems = sorted({line for work in _work(situation) for line in work.hook_problems})
+    if problems:
+        yield Code.HOOK_UNUSABLE.finding(
+            Severity.WARNING,
+            [situation.layout.cluster_name],
+            f"Failures are not announced: {problems[0]}.",
+            problems[:FINDINGS_MAX],
+            Remedy("To see the registered handlers, run", "restate services list"),
+        )
+
+
 RULES: Final = (
     hold,
     deployments,
@@ -254,4 +266,5 @@ RULES: Final = (
     outboxes,
     backlogs,
     schedules,
+    hooks,
 )

@@ -32,6 +32,7 @@ from restate_node.protocol.partition.commands import (
     schedules,
     update_durability,
     values,
+    workflow_restart,
 )
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.lifecycle import start_admitted
@@ -57,6 +58,7 @@ _COMMANDS: Final = {
     **schedules.COMMANDS,
     **update_durability.COMMANDS,
     **values.COMMANDS,
+    **workflow_restart.COMMANDS,
 }
 assert _COMMANDS.keys() == set(get_args(wal.Command)), "each command has a function"
 

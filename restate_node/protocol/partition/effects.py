@@ -11,6 +11,7 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import Outcome, RawInvocationId
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.schedules import ScheduleChanged
@@ -174,6 +175,7 @@ RareEffect: TypeAlias = (
     | BacklogDrained
     | Operated
     | ScheduleChanged
+    | Incident
 )
 Effect: TypeAlias = Accepted | RunInvocation | Stored | TimerSet | Ended | RareEffect
 """Each call has the first five."""

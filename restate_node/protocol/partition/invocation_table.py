@@ -129,6 +129,15 @@ class OperatedRecord(InvocationRecord, frozen=True):
     operations: tuple[Operation, ...] = ()
 
 
+class RestartedRecord(OperatedRecord, frozen=True):
+    """An ended invocation that was restarted. Since format 4."""
+
+    restarted_as: RawInvocationId | None = None
+    """The invocation of the last restart."""
+    restart_request: RawInvocationId | None = None
+    """`wal.Restart.new_invocation`, which recognises a repetition of that request."""
+
+
 class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first fields of a record."""
 
@@ -138,6 +147,7 @@ class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(InvocationRecord)
 _operated_decoder = msgspec.msgpack.Decoder(OperatedRecord)
+_restarted_decoder = msgspec.msgpack.Decoder(RestartedRecord)
 _beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
 
 
@@ -164,8 +174,9 @@ def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationReco
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:
-        with suppress(*UNDECODABLE):
-            return _operated_decoder.decode(raw)
+        for decoder in (_operated_decoder, _restarted_decoder):
+            with suppress(*UNDECODABLE):
+                return decoder.decode(raw)
         raise _unreadable(invocation, error) from None
 
 

@@ -56,6 +56,10 @@ class JournalCodec(Protocol):
         """The name in an eager or a lazy read of state."""
         ...
 
+    def command_name(self, entry: Entry) -> str:
+        """The name that the handler gave to a command, often empty."""
+        ...
+
     def notification_id(self, entry: Entry) -> NotificationId: ...
 
     def outcome(self, entry: Entry) -> Outcome | None:

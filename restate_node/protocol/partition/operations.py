@@ -1,6 +1,6 @@
 """Notes in the record of an invocation who has killed, cancelled, paused, resumed or restarted it.
 
-Used by `protocol.partition.commands.operate`.
+Used by `operate` and `restart` of `protocol.partition.commands`.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     OperatedRecord,
     Operation,
+    RestartedRecord,
     read_invocation,
     write_invocation,
 )
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.invocations import Control
+from restate_node.types.wal import Restart
 
 OPERATIONS_MAX: Final = 8
 """The newest stay. The record is written at each step of its handler, so it must be small."""
@@ -43,5 +46,30 @@ def note_operation(
     record = read_invocation(machine.rows, invocation)
     if record is not None and control in NOTED:
         operations = (*operations_of(record), Operation(control, by, machine.now_ms))
-        noted = OperatedRecord(*astuple(record)).with_(operations=operations[-OPERATIONS_MAX:])
+        if not isinstance(record, OperatedRecord):
+            record = OperatedRecord(*astuple(record))
+        noted = record.with_(operations=operations[-OPERATIONS_MAX:])
         machine.put(write_invocation(invocation, noted))
+
+
+def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
+    """The invocation of the last restart."""
+    return record.restarted_as if isinstance(record, RestartedRecord) else None
+
+
+def result_of(machine: Machine, request: Restart) -> RawInvocationId | None:
+    """The invocation that this very request has created, if it was applied before."""
+    record = read_invocation(machine.rows, request.invocation)
+    if isinstance(record, RestartedRecord) and record.restart_request == request.new_invocation:
+        return record.restarted_as
+    return None
+
+
+def note_restart(machine: Machine, request: Restart, new: RawInvocationId) -> None:
+    """Link the former invocation to the new one, unless it was deleted meanwhile."""
+    record = read_invocation(machine.rows, request.invocation)
+    if record is not None and record.stage is Stage.COMPLETED:
+        linked = RestartedRecord(*astuple(record)).with_(
+            restarted_as=new, restart_request=request.new_invocation
+        )
+        machine.put(write_invocation(request.invocation, linked))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -12,6 +13,7 @@ from restate_node.protocol.partition.tables import (
     StateOwner,
     TableReader,
     owner_prefix,
+    rows_of,
 )
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import Outcome, RawInvocationId
@@ -34,14 +36,21 @@ class PromiseRecord(msgspec.Struct, frozen=True, array_like=True):
     waiters: tuple[PromiseWaiter, ...] = ()
 
 
+class DatedPromise(PromiseRecord, frozen=True):
+    """Since format 4. It is a class of its own, so that other rows stay as they are."""
+
+    entries: int | None = None
+    """The length of the workflow's journal at the completion. A restart needs that."""
+
+
 _encode = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(PromiseRecord)
+_decoder = msgspec.msgpack.Decoder(DatedPromise)
 
 
-def read_promise(tables: TableReader, owner: StateOwner, name: str) -> PromiseRecord:
+def read_promise(tables: TableReader, owner: StateOwner, name: str) -> DatedPromise:
     """A promise without a row is open."""
     raw = tables.get(owner_prefix(PROMISE, owner) + name.encode())
-    return PromiseRecord() if raw is None else decode_promise(raw)
+    return DatedPromise() if raw is None else decode_promise(raw)
 
 
 def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutation:
@@ -49,7 +58,14 @@ def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutati
     return Mutation(owner_prefix(PROMISE, owner) + name.encode(), _encode(record))
 
 
-def decode_promise(raw: bytes) -> PromiseRecord:
+def promises_of(tables: TableReader, owner: StateOwner) -> Iterator[tuple[str, DatedPromise]]:
+    """The promises of a workflow, with their names."""
+    prefix = owner_prefix(PROMISE, owner)
+    for key, raw in rows_of(tables, prefix):
+        yield key[len(prefix) :].decode(), decode_promise(raw)
+
+
+def decode_promise(raw: bytes) -> DatedPromise:
     """Decode a row. Raises CorruptTable."""
     try:
         return _decoder.decode(raw)

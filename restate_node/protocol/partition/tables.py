@@ -30,6 +30,7 @@
     q… | …                                 see `flow.tree` and `flow.rule_table`
     bp | …   bc | …                        see `backlog_table`
     bm | producer                          see `bookmark_table`
+    co | …                                 see `carried_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 

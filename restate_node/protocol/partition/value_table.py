@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from restate_node.protocol.partition.carried_table import CARRIED
 from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.journal_table import ENTRY
 from restate_node.protocol.partition.outbox_table import OUTBOX
@@ -35,7 +36,7 @@ from restate_node.types.ids import PartitionId
 VALUE: Final = b"lv"
 PIECE: Final = b"lp"
 SENDER: Final = b"ls"
-HOLDERS: Final = (ENTRY, STATE, INVOCATION, PROMISE, OUTBOX, RUNNING, SENDER)
+HOLDERS: Final = (ENTRY, STATE, INVOCATION, PROMISE, OUTBOX, RUNNING, SENDER, CARRIED)
 """All kinds of rows that may contain a reference."""
 KEPT_MS: Final = 600_000
 """Time for a client to send the rest of a value, and for readers to finish."""

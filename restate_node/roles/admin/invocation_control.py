@@ -12,7 +12,7 @@ from typing import Final
 
 from xxhash import xxh3_128_intdigest
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
@@ -24,15 +24,17 @@ from restate_node.types.messages.invocations import (
     ControlInvocationAs,
     Controlled,
     ReadRows,
+    RestartInvocation,
     Rows,
 )
 
+NOT_UPGRADED: Final = "a workflow gets a new key only when all nodes of the cluster are upgraded"
 _UUID_BITS: Final = 128
 
 
 @dataclass(frozen=True, slots=True)
 class ControlRequest:
-    """The operation. `ControlInvocation` describes the other fields."""
+    """The operation. `ControlInvocation` and its subclasses describe the other fields."""
 
     control: Control
     invocation: RawInvocationId
@@ -42,6 +44,7 @@ class ControlRequest:
     by: str | None = None
     once: bool = False
     """For a restart: derive the new id, so that a repeated request finds what the first created."""
+    key: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +73,9 @@ class InvocationControl:
 
     async def control(self, request: ControlRequest) -> Controlled:
         """The result of the operation. Raises Unanswered."""
+        links = self._cluster_format.has(Feature.RESTARTS)
+        if request.key is not None and not links:
+            raise Unanswered(NOT_UPGRADED)
         key = partition_key_of_id(request.invocation)
         new = None
         if request.control is Control.RESTART_AS_NEW:
@@ -85,6 +91,8 @@ class InvocationControl:
                 request.copy_entries,
                 request.protocol_version,
             )
+            if new is not None and links:
+                return RestartInvocation(*fields, request.by or "", request.key)
             if request.by is None or not self._cluster_format.has(Feature.OPERATORS):
                 return ControlInvocation(*fields)
             return ControlInvocationAs(*fields, request.by)
@@ -96,7 +104,8 @@ class InvocationControl:
         if former is None:
             return self._rng.getrandbits(_UUID_BITS)
         # The time tells apart the invocations that an idempotency key gives one id after a purge.
-        return xxh3_128_intdigest(request.invocation + former.created_at_ms.to_bytes(8, "big"))
+        identity = request.invocation + former.created_at_ms.to_bytes(8, "big")
+        return xxh3_128_intdigest(identity + (request.key or "").encode())
 
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None:
         """None for an unknown invocation. Raises Unanswered."""

@@ -21,6 +21,8 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.protocol import schema_registration as registration
+from restate_node.protocol.cluster_format import FormatNow
+from restate_node.protocol.invocation.hooks import hook_problems
 from restate_node.protocol.schema_differences import differences
 from restate_node.protocol.schema_registration import (
     Registered,
@@ -34,7 +36,7 @@ from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.schema import Deployment, HttpVersion, Schema
+from restate_node.types.execution.schema import Deployment, HandlerDefaults, HttpVersion, Schema
 from restate_node.types.ids import Version
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import VALUE_BYTES_MAX
@@ -212,6 +214,8 @@ class SchemaRegistry:
             decided = decide(schema)
             if isinstance(decided, RegistrationRefusal):
                 return decided
+            if decided.schema is not schema and (problem := self._hook_problem(decided)):
+                return RegistrationRefusal(registration.RefusalKind.INVALID, problem)
             outcome = decided
             return schema if dry_run else decided.schema
 
@@ -227,6 +231,12 @@ class SchemaRegistry:
                 is_new=outcome.is_new,
             )
         return outcome
+
+    def _hook_problem(self, registered: Registered) -> str | None:
+        """Why a hook that the deployment names cannot be used, if there is one."""
+        formats = FormatNow(lambda: self._metadata.nodes.value)
+        services = registered.deployment.services.values()
+        return next(hook_problems(registered.schema, HandlerDefaults(), formats, services), None)
 
     async def _edit(self, decide: Callable[[Schema], Schema | RegistrationRefusal]) -> Schema:
         """Apply the decision, and return the stored registry."""

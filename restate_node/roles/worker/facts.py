@@ -7,15 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
 
 from restate_node.protocol.diagnosis.documents import replica_of
 from restate_node.protocol.diagnosis.trends import Trend
+from restate_node.protocol.invocation.hooks import hook_problems
 from restate_node.protocol.partition.tables import CorruptTable
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.leader.waiting_work import WaitingWork
+from restate_node.roles.worker.leader.waiting_work import FACTS_MAX, WaitingWork
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
@@ -83,6 +85,7 @@ class WorkerFacts:
             facts,
             retried=tuple(map(self._with_address, facts.retried)),
             earlier_backlog=self._backlog.earlier(clock.monotonic()) or 0,
+            hook_problems=self._hook_problems(),
         )
 
     def _with_address(self, failing: Failing) -> Failing:
@@ -90,3 +93,10 @@ class WorkerFacts:
         if deployment is None:
             return failing
         return replace(failing, address=without_credentials(deployment.uri))
+
+    def _hook_problems(self) -> tuple[str, ...]:
+        services = self._context.services
+        schema, defaults = services.schema.value, services.defaults.value
+        registered = list(filter(None, map(schema.service, schema.service_names())))
+        problems = hook_problems(schema, defaults, services.cluster_format, registered)
+        return tuple(islice(problems, FACTS_MAX)) if registered else ()

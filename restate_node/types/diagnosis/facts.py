@@ -144,6 +144,8 @@ class WorkFacts(_Facts, frozen=True):
     """The same a minute ago, if there has been a backlog since."""
     paused_queues: dict[str, int] = {}
     """For how many milliseconds calls have waited in each."""
+    hook_problems: tuple[str, ...] = ()
+    """Why hooks cannot be used, one line for each."""
 
 
 # ---------------------------------------------------------------- the backup

@@ -89,6 +89,8 @@ class Origin(IntEnum):
     INGRESS = 0
     SERVICE = 1
     RESTART_AS_NEW = 2
+    HOOK = 3
+    """The event for a hook, or any call that follows from one. Since format 4."""
 
 
 class Caller(msgspec.Struct, frozen=True, array_like=True):

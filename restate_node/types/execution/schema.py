@@ -22,6 +22,7 @@ from enum import Enum
 from typing import Any, Final, TypeAlias
 
 from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.invocations import Retention
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
@@ -240,6 +241,7 @@ class HandlerDefaults:
     inactivity_timeout_ms: int = 60_000
     abort_timeout_ms: int = 600_000
     retry: InvocationRetryOptions = field(default_factory=InvocationRetryOptions)
+    on_failure: str = ""
 
     @staticmethod
     def of(options: NodeOptions) -> HandlerDefaults:
@@ -251,6 +253,7 @@ class HandlerDefaults:
             inactivity_timeout_ms=options.worker.invoker.inactivity_timeout_ms,
             abort_timeout_ms=options.worker.invoker.abort_timeout_ms,
             retry=options.default_retry_policy,
+            on_failure=options.default_on_failure or "",
         )
 
 
@@ -277,6 +280,8 @@ class ResolvedHandler:
     retry: InvocationRetryOptions
     tells_preload: bool = False
     """Whether handler or service has chosen `preload`. Otherwise the size of the state counts."""
+    on_failure: str = ""
+    """The name of its hook (`types.execution.hook_names`). Empty if it has none."""
     is_session: bool = False
     """Its service has the metadata of a session object, whose attempts ignore the journal."""
 
@@ -384,6 +389,9 @@ def _resolve(
         deployment=deployment.id,
         revision=service.revision,
         is_session=service.is_session,
+        on_failure=handler.metadata.get(
+            ON_FAILURE, service.metadata.get(ON_FAILURE, defaults.on_failure)
+        ),
         input=handler.input,
         output=handler.output,
         idempotency_retention_ms=_first(

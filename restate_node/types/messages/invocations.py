@@ -182,6 +182,12 @@ class ControlInvocationAs(ControlInvocation, frozen=True):
     by: str = ""
 
 
+class RestartInvocation(ControlInvocationAs, frozen=True):
+    """A restart that links both invocations. A workflow needs a new `key`. Since format 4."""
+
+    key: str | None = None
+
+
 class ControlStatus(IntEnum):
     """The result of a ControlInvocation."""
 
@@ -205,6 +211,8 @@ class ControlStatus(IntEnum):
     """Refused: some of the entries to keep do not exist or are not completed."""
     PIN_FIXED = 10
     """Refused: a running or unpinned invocation cannot move to another deployment."""
+    KEY_TAKEN = 11
+    """Refused: a workflow with the new key exists."""
     CHANGED = 20
     """Refused: the journal is no longer the one that was checked. Since format 4."""
 

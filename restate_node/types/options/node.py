@@ -159,6 +159,10 @@ class NodeOptions:
     default_workflow_completion_retention_ms: Annotated[
         int, reloaded(duration("How long a completed workflow is kept.", minimum=0))
     ] = DAY_MS
+    default_on_failure: Annotated[
+        str | None,
+        reloaded(text("The hook of handlers that name none, such as `Alerts/failed`.")),
+    ] = None
     gossip: Annotated[GossipOptions, prefixed("The failure detector.")] = field(
         default_factory=GossipOptions
     )

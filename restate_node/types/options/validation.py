@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from ipaddress import ip_network
 
+from restate_node.types.execution.hook_names import parse_hook_name
 from restate_node.types.moments import parse_moment_ms
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
@@ -86,6 +87,11 @@ def _texts(options: NodeOptions) -> list[str]:
             parse_moment_ms(options.restore_to_time, _ANY_TIME_MS)
     except ValueError as error:
         problems.append(f"restore-to-time = {error}")
+    try:
+        if options.default_on_failure:
+            parse_hook_name(options.default_on_failure)
+    except ValueError as error:
+        problems.append(f"default-on-failure: {error}")
     return problems
 
 

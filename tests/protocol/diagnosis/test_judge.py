@@ -286,6 +286,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "warning schedule-misses-runs",
         "inv_1",
     ),
+    ([work(hook_problems=("the hook 'A/b' is gone",))], "warning hook-unusable", "'A/b'"),
     ([replica(1, 0, repository_failure="denied")], "warning repository-fails", "denied"),
     ([backup(6000)], "", ""),
     ([backup(240_000, problem="denied")], "warning backup-fails", "may cost the last 4 min"),

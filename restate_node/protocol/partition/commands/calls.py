@@ -48,7 +48,7 @@ def call(
         Target(callee.kind, meaning.service, meaning.handler, meaning.key, meaning.scope),
         meaning.argument,
         meaning.headers,
-        Origin.SERVICE,
+        Origin.HOOK if record.origin is Origin.HOOK else Origin.SERVICE,
         Caller(invocation, record.target, meaning.completion, record.random_seed),
         meaning.idempotency_key,
         meaning.start_at_ms,

@@ -45,7 +45,8 @@ def perform(
         case does.Output():
             return replace(record, outcome=meaning.outcome), []
         case does.SetState() | does.ClearState() | does.ClearAllState():
-            _write_state(machine, invocation, record, meaning)
+            if record.target.kind.may_write_state:  # The leader refuses the writes of others.
+                change_state(machine, owner_of(invocation, record), meaning)
             return record, []
         case does.GetState() | does.GetStateKeys():
             return record, [_read_state(machine, invocation, record, meaning)]
@@ -73,16 +74,8 @@ def perform(
             assert_never(meaning)
 
 
-def _write_state(
-    machine: Machine,
-    invocation: RawInvocationId,
-    record: InvocationRecord,
-    meaning: does.SetState | does.ClearState | does.ClearAllState,
-) -> None:
-    """Shared handlers only read: the leader refuses their writes."""
-    if not record.target.kind.may_write_state:
-        return
-    owner = owner_of(invocation, record)
+def change_state(machine: Machine, owner: tables.StateOwner, meaning: does.Meaning) -> None:
+    """Execute a command that writes state. Other commands change nothing."""
     match meaning:
         case does.SetState(name, value):
             machine.put(tables.write_state(owner, name, value))
@@ -90,6 +83,8 @@ def _write_state(
             machine.put(tables.write_state(owner, name, None))
         case does.ClearAllState():
             machine.clear(tables.owner_prefix(tables.STATE, owner))
+        case _:
+            pass
 
 
 def _read_state(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, assert_never
 
 from restate_node.protocol.partition.commands.restart import restart
+from restate_node.protocol.partition.commands.workflow_restart import send_workflow
 from restate_node.protocol.partition.effects import Operated, RunAgainNow, StopRun
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
@@ -27,7 +28,7 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.operations import note_operation
+from restate_node.protocol.partition.operations import note_operation, note_restart
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import (
     CANCELLED,
@@ -46,7 +47,7 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.messages.invocations import Control, ControlStatus
-from restate_node.types.wal import Operate, OperateAs, Pinned, Terminate
+from restate_node.types.wal import Operate, OperateAs, Pinned, Restart, Terminate
 
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
@@ -57,10 +58,14 @@ def operate(machine: Machine, command: Operate) -> None:
     wanted = command.new_invocation if command.control is Control.RESTART_AS_NEW else None
     is_repeated = wanted is not None and read_invocation(machine.rows, wanted) is not None
     status = ControlStatus.NOT_FOUND if record is None else _operate(machine, command, record)
+    if isinstance(command, Restart) and status is ControlStatus.ACCEPTED:
+        return  # The partition of the workflow's new key decides.
     new = wanted if status is ControlStatus.DONE else None
     if isinstance(command, OperateAs) and status in _CHANGED and not is_repeated:
         for invocation in filter(None, (command.invocation, new)):
             note_operation(machine, invocation, command.control, command.by)
+        if isinstance(command, Restart) and new is not None:
+            note_restart(machine, command, new)
     machine.effects.append(Operated(command.ticket, status, new))
 
 
@@ -111,7 +116,7 @@ def _operate(machine: Machine, command: Operate, record: InvocationRecord) -> Co
         case Control.RESTART_AS_NEW | Control.RESUME if not record.has_begun:
             return ControlStatus.NOT_BEGUN
         case Control.RESTART_AS_NEW:
-            return restart(machine, command, record) if has_ended else ControlStatus.NOT_COMPLETED
+            return _restart(machine, command, record) if has_ended else ControlStatus.NOT_COMPLETED
         case Control.KILL | Control.CANCEL | Control.PAUSE | Control.RESUME if has_ended:
             return ControlStatus.NOT_RUNNING
         case Control.KILL:
@@ -126,6 +131,12 @@ def _operate(machine: Machine, command: Operate, record: InvocationRecord) -> Co
             return _resume(machine, command, record)
         case _:
             assert_never(command.control)
+
+
+def _restart(machine: Machine, command: Operate, record: InvocationRecord) -> ControlStatus:
+    if isinstance(command, Restart) and command.key is not None:
+        return send_workflow(machine, command, command.key, record)
+    return restart(machine, command, record)
 
 
 def _pause(
@@ -192,4 +203,9 @@ def _open_calls(machine: Machine, invocation: RawInvocationId) -> list[RawInvoca
     ]
 
 
-COMMANDS: Final[Commands] = {Operate: operate, OperateAs: operate, Terminate: terminated}
+COMMANDS: Final[Commands] = {
+    Operate: operate,
+    OperateAs: operate,
+    Restart: operate,
+    Terminate: terminated,
+}

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from restate_node.protocol.invocation.awaiting import is_runnable
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.effects import Stored
+from restate_node.protocol.partition.incidents import announce
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     read_invocation,
@@ -36,11 +37,12 @@ from restate_node.protocol.partition.lifecycle import (
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.attempts import FailureCounts
-from restate_node.types.execution.invocations import RawInvocationId, Success
+from restate_node.types.execution.invocations import Failure, RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, is_notification
 from restate_node.types.wal import (
     COUNTS,
     AttemptProgress,
+    AttemptProgressWithHook,
     BackingOff,
     Completed,
     Failed,
@@ -72,7 +74,7 @@ def progress(machine: Machine, command: AttemptProgress) -> None:
         counts = record.entries, record.commands
         machine.effects.append(Stored(invocation, record.run, *counts, new, True))
     else:
-        _end(machine, invocation, record, command.end)
+        _end(machine, command, record, command.end)
 
 
 def _add(
@@ -122,18 +124,21 @@ def _keep_events(
     return record
 
 
-def _end(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, end: RunEnd
-) -> None:
+def _end(machine: Machine, report: AttemptProgress, record: InvocationRecord, end: RunEnd) -> None:
     """End the run. `record` is still current: messages to the same partition are applied later."""
+    invocation = report.invocation
     match end:
         case Completed():
+            if type(record.outcome) is Failure:
+                announce(machine, report, record)
             complete(machine, invocation, record, record.outcome or Success(b""))
         case Failed(failure):
+            announce(machine, report, record)
             complete(machine, invocation, record, failure)
         case BackingOff():
             back_off(machine, invocation, record, end)
         case Paused():
+            announce(machine, report, record)
             stop(machine, invocation, record, Stage.PAUSED)
         case Suspended(awaiting, entries_read):
             if is_runnable(
@@ -148,4 +153,4 @@ def _end(
             assert_never(end)
 
 
-COMMANDS: Final[Commands] = {AttemptProgress: progress}
+COMMANDS: Final[Commands] = {AttemptProgress: progress, AttemptProgressWithHook: progress}

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.protocol.partition.commands.calls import resolve
+from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
 from restate_node.protocol.partition.lifecycle import owner_of, respond
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.promise_table import (
+    DatedPromise,
     PromiseRecord,
     PromiseWaiter,
     read_promise,
     write_promise,
 )
+from restate_node.protocol.partition.tables import StateOwner, read_format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Failure, RawInvocationId
 from restate_node.types.execution.journal import Entry, MessageType
-from restate_node.types.execution.journal_commands import CompletePromise, GetPromise, PeekPromise
+from restate_node.types.execution.journal_commands import (
+    CompletePromise,
+    GetPromise,
+    PeekPromise,
+    WorkflowTarget,
+)
 
 ALREADY_COMPLETED = Failure(409, "promise was already completed")
 
@@ -50,18 +59,30 @@ def complete_promise(
 ) -> list[Entry]:
     """The first outcome stays; a second one is an error for its caller."""
     owner = owner_of(invocation, record)
-    promise = read_promise(machine.rows, owner, meaning.name)
+    completed = PromiseRecord(meaning.outcome)
+    if read_format(machine.rows, machine.partition.id) >= Feature.RESTARTS.since:
+        completed = DatedPromise(meaning.outcome, entries=_entries_of_run(machine, owner, record))
+    refusal = None if settle(machine, owner, meaning.name, completed) else ALREADY_COMPLETED
     kind = MessageType.COMPLETE_PROMISE_COMPLETION
+    return [machine.codec.completion(kind, meaning.completion, refusal)]
+
+
+def settle(machine: Machine, owner: StateOwner, name: str, completed: PromiseRecord) -> bool:
+    """Complete a promise, and answer those that wait. False if it was completed before."""
+    promise = read_promise(machine.rows, owner, name)
     if promise.outcome is not None:
-        return [machine.codec.completion(kind, meaning.completion, ALREADY_COMPLETED)]
-    machine.put(write_promise(owner, meaning.name, PromiseRecord(meaning.outcome)))
+        return False
+    machine.put(write_promise(owner, name, completed))
+    kind, outcome = MessageType.GET_PROMISE_COMPLETION, completed.outcome
     for waiter in promise.waiters:
-        respond(
-            machine,
-            waiter.invocation,
-            waiter.completion,
-            MessageType.GET_PROMISE_COMPLETION,
-            meaning.outcome,
-            waiter.waiter_seed,
-        )
-    return [machine.codec.completion(kind, meaning.completion, None)]
+        respond(machine, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
+    return True
+
+
+def _entries_of_run(machine: Machine, owner: StateOwner, completing: InvocationRecord) -> int:
+    """The present length of the journal of the workflow's run."""
+    if completing.target.kind.is_workflow_run:
+        return completing.entries
+    run = resolve(WorkflowTarget(owner.service, owner.key, owner.scope))
+    record = find_invocation(machine.rows, run)
+    return 0 if record is None else record.entries

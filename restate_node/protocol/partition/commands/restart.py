@@ -9,6 +9,8 @@ written. So each of them must have its result, because no result is sent to the 
 later. It also keeps the random seed, because the handler derives from it the ids and values in the
 journal. But its invocation id is new. So entries that depend on the former id, above all
 awakeables, do not match when they are replayed.
+
+A workflow runs once for each key, so it needs a new key: see `workflow_restart`.
 """
 
 from __future__ import annotations
@@ -34,12 +36,23 @@ from restate_node.types.wal import Operate, Pinned
 
 def restart(machine: Machine, command: Operate, record: InvocationRecord) -> ControlStatus:
     """Make the same call again, with a new id in the same partition. `record` has ended."""
-    new, length = command.new_invocation, command.copy_entries
+    new = command.new_invocation
     if new is None or not _may_restart(command.invocation, record, new):
         return ControlStatus.UNSUPPORTED
     if read_invocation(machine.rows, new) is not None:
         return ControlStatus.DONE  # A retry after a lost answer.
-    rest = journal_of(machine.rows, command.invocation)
+    kept = kept_journal(machine, command, record)
+    if isinstance(kept, ControlStatus):
+        return kept
+    begin(machine, call_again(machine, command, record, new), kept, pin_of(command, record))
+    return ControlStatus.DONE
+
+
+def kept_journal(
+    machine: Machine, command: Operate, record: InvocationRecord
+) -> list[JournalRow] | ControlStatus:
+    """The entries with which the new invocation begins, or why the restart is refused."""
+    length, rest = command.copy_entries, journal_of(machine.rows, command.invocation)
     beginning = list(islice(rest, max(0, min(length, record.entries)) + 1))
     if not beginning:
         return ControlStatus.JOURNAL_MISSING
@@ -48,10 +61,7 @@ def restart(machine: Machine, command: Operate, record: InvocationRecord) -> Con
     if length and command.deployment is None:
         return ControlStatus.NOT_COMPLETED  # It had not ended when the API chose the deployment.
     kept = _kept(machine, beginning, rest) if len(beginning) > length else None
-    if kept is None:
-        return ControlStatus.PREFIX_OPEN
-    begin(machine, _again(machine, command, record, new, kept[0]), kept, _pin(command, record))
-    return ControlStatus.DONE
+    return ControlStatus.PREFIX_OPEN if kept is None else kept
 
 
 def _may_restart(
@@ -62,21 +72,16 @@ def _may_restart(
     return is_neighbor and record.target.kind is not TargetKind.WORKFLOW_RUN
 
 
-def _again(
-    machine: Machine,
-    command: Operate,
-    record: InvocationRecord,
-    new: RawInvocationId,
-    first: JournalRow,
+def call_again(
+    machine: Machine, command: Operate, record: InvocationRecord, new: RawInvocationId
 ) -> Invocation:
-    argument, headers = machine.codec.argument(first.entry)
+    """The call of the new invocation. Its argument and headers are in the kept journal."""
     seed = record.random_seed if command.copy_entries else int.from_bytes(new[-8:], "big")
     return Invocation(
         new,
         record.target,
-        argument,
-        headers,
-        Origin.RESTART_AS_NEW,
+        b"",
+        origin=Origin.RESTART_AS_NEW,
         retention=record.retention,
         created_at_ms=machine.now_ms,
         random_seed=seed,
@@ -85,7 +90,7 @@ def _again(
     )
 
 
-def _pin(command: Operate, record: InvocationRecord) -> Pinned | None:
+def pin_of(command: Operate, record: InvocationRecord) -> Pinned | None:
     """Only a deployment with the same protocol version can read the journal."""
     version = command.protocol_version
     if command.copy_entries and record.pinned is not None:

@@ -2,7 +2,7 @@
 
 PATCH  /invocations/{id}/cancel|kill|pause|purge|purge-journal
 PATCH  /invocations/{id}/resume[?deployment=latest|keep|dp_1…]
-PATCH  /invocations/{id}/restart-as-new[?from=3][&deployment=latest|keep|dp_1…]
+PATCH  /invocations/{id}/restart-as-new[?from=3][&key=NEW][&deployment=latest|keep|dp_1…]
 DELETE /invocations/{id}?mode=cancel|kill|purge      the old form: always 202
 POST   /internal/invocations_batch_operations/{action}   many at once
 
@@ -74,6 +74,7 @@ class _Action(NamedTuple):
 
 _WHERE: Final = Parameter("deployment", str, "`latest`, `keep`, or the id of a deployment")
 _FROM: Final = Parameter("from", int, "Index of the last journal entry to keep; 0 is the input")
+_KEY: Final = Parameter("key", str, "The new key under which a workflow continues")
 _ACTIONS: Final = {
     "cancel": _Action(Control.CANCEL, "cancel_invocation", "Cancel; the handler can compensate"),
     "kill": _Action(Control.KILL, "kill_invocation", "End an invocation at once"),
@@ -86,7 +87,7 @@ _ACTIONS: Final = {
         "restart_as_new_invocation",
         "Run a completed invocation again, with a new id",
         {200: Restarted},
-        (_FROM, _WHERE),
+        (_FROM, _KEY, _WHERE),
     ),
 }
 _NO_SUCH_ACTION: Final = "no such action: " + ", ".join(_ACTIONS)
@@ -96,6 +97,7 @@ _KEEP: Final = "keep"
 _LATEST: Final = "latest"
 _INDEX_MAX: Final = (1 << 32) - 1
 _DIGITS_MAX: Final = 10
+_KEY_BYTES_MAX: Final = 16 * 1024
 _MODES: Final = {"cancel": Control.CANCEL, "kill": Control.KILL, "purge": Control.PURGE}
 _REFUSED: Final = {
     ControlStatus.NOT_RUNNING: (409, "it is not running"),
@@ -103,8 +105,10 @@ _REFUSED: Final = {
     ControlStatus.JOURNAL_MISSING: (410, "its journal, and with it its input, is not kept"),
     ControlStatus.UNSUPPORTED: (
         422,
-        "it is a workflow, which runs once, or no deployment had begun it: then leave out 'from'",
+        "the run of a workflow needs a new 'key', and other calls take none; if no deployment had "
+        "begun it, leave out 'from'",
     ),
+    ControlStatus.KEY_TAKEN: (409, "a workflow with the new key exists: choose another key"),
     ControlStatus.NOT_BEGUN: (425, "it has not begun yet"),
     ControlStatus.PREFIX_OPEN: (
         400,
@@ -185,7 +189,7 @@ class Invocations:
         text, by = request.path_params["invocation"], operator_of(request)
         done = await self._perform(control, text, request.query_params, by)
         if control is Control.RESTART_AS_NEW:
-            audit(request, new_id=_new_id(done))
+            audit(request, new_id=_new_id(done), new_key=request.query_params.get("key"))
             return json_response(200, Restarted(_new_id(done)))
         return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
 
@@ -278,9 +282,9 @@ class Invocations:
 
     async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
         """The request to restart as new. Raises RequestRefused."""
-        length, where = _from(options), _where(options, _LATEST)
+        length, key, where = _from(options), _key(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
-        again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length)
+        again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length, key=key)
         is_unpinned = standing.deployment is None and (length or where == _KEEP)
         if not standing.has_ended or is_unpinned:
             return again  # It is refused, or goes to the latest.
@@ -355,6 +359,16 @@ def _from(options: _Options) -> int:
             400, "The query parameter 'from' is invalid: write the index of an entry"
         )
     return int(text)
+
+
+def _key(options: _Options) -> str | None:
+    """The new key of a workflow; raises RequestRefused."""
+    key = options.get("key")
+    if key is not None and not 0 < len(key.encode()) <= _KEY_BYTES_MAX:
+        raise RequestRefused(
+            400, f"The query parameter 'key' is invalid: write 1 to {_KEY_BYTES_MAX} bytes"
+        )
+    return key
 
 
 def _check_version(standing: PinnedService, deployment: Deployment) -> None:

@@ -17,6 +17,7 @@ from restate_node.protocol.invocation.failure_tally import FailureTally
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.sticky_keys import Distance
+from restate_node.roles.worker.invoker.incident_log import IncidentLog
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Share
@@ -52,6 +53,7 @@ class Services:
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
     failing: FailureTally = field(default_factory=FailureTally, kw_only=True)
+    incidents: IncidentLog = field(default_factory=IncidentLog, kw_only=True)
     distance: Callable[[int], Distance] = field(default=lambda _: Distance.REMOTE, kw_only=True)
     """How far away the leader for a partition key is."""
     cluster_format: ClusterFormat = ALL_FEATURES

@@ -36,6 +36,7 @@ from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.events import paused
 from restate_node.roles.worker.invoker.failures import Failures
+from restate_node.roles.worker.invoker.hooks import with_hook
 from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
 from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
@@ -55,6 +56,7 @@ from restate_node.types.execution.targets import Target
 from restate_node.types.wal import (
     AttemptProgress,
     BackingOff,
+    Completed,
     Failed,
     JournalEvent,
     Paused,
@@ -68,6 +70,7 @@ HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
+_MAY_FAIL: Final = (Completed, Failed, Paused)
 
 
 class InvocationRun:
@@ -86,6 +89,7 @@ class InvocationRun:
         self._observer = observer
         self._span: AttemptSpan | None = None
         self._end: RunEnd | None = None
+        self._target: Target | None = None
         self.memory = context.services.memory.share()
         self._journal = RunJournal(invocation, number, context, self.memory)
         self._unwritten = 0
@@ -144,6 +148,9 @@ class InvocationRun:
     def _write(self, progress: AttemptProgress) -> None:
         if self._span is not None:
             progress = self._span.reported(progress)
+        if type(progress.end) in _MAY_FAIL:
+            assert self._target is not None, "an attempt precedes each report"
+            progress = with_hook(progress, self._target, self.deployment, self._context)
         self._context.log.report(progress, self._written)
         self._end = progress.end
         self._reports += 1
@@ -189,7 +196,7 @@ class InvocationRun:
 
     async def _try(self) -> Reported | AttemptFailure:
         record = self._journal.begin_attempt()
-        began_s = self._observer.attempt_began()
+        self._target, began_s = record.target, self._observer.attempt_began()
         if record.events and self._failures is None:
             self._failures = Failures(self.invocation, record, self._context)
         destination = self._context.destinations.find(record.target, record.pinned)

@@ -7,6 +7,7 @@ from restate_node.protocol.partition.tables import TableReader
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.spans import InvocationSpans
 from restate_node.types import metrics
+from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.ids import PartitionId
 from restate_node.types.wal import RunEnd, Suspended
@@ -22,6 +23,7 @@ class InvocationObserver:
             self.spans = InvocationSpans(store, services, clock, context.rng)
         self._partition = partition
         self._meters = services.meters
+        self._incidents = services.incidents
         self._clock = clock
         self._counts = self._meters.counts
         self._durations = self._meters.summaries[metrics.ATTEMPT_DURATION]
@@ -56,6 +58,12 @@ class InvocationObserver:
     def duplicates_dropped(self, count: int) -> None:
         """A producer has sent known offsets."""
         self._counts[metrics.INGESTION_DUPLICATES] += count
+
+    def incident(self, incident: Incident) -> None:
+        """An invocation has failed or is paused, and no operator has asked for that."""
+        service = self._meters.service(incident.service)
+        self._counts[metrics.INCIDENTS, service, incident.status] += 1
+        self._incidents.add(incident, self._clock.unix_ms())
 
     def ended(self, effect: Ended) -> None:
         """An invocation has its outcome."""

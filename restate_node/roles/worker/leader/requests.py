@@ -82,6 +82,7 @@ from restate_node.types.messages.invocations import (
     NotifyInvocation,
     PieceRead,
     ReadPiece,
+    RestartInvocation,
     SubmitInvocation,
     SubmitPiece,
     Submitted,
@@ -310,7 +311,9 @@ class LeaderRequests:
             request.protocol_version,
         )
         command = wal.Operate(*fields)
-        if isinstance(request, ControlInvocationAs):
+        if isinstance(request, RestartInvocation):
+            command = wal.Restart(*fields, request.by, request.key)
+        elif isinstance(request, ControlInvocationAs):
             command = wal.OperateAs(*fields, request.by)
         self._take(key, command, committed)
 
@@ -420,6 +423,7 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     ControlInvocationAs: LeaderRequests.control,
     ReadJournal: LeaderRequests.read_journal,
     MoveInvocation: LeaderRequests.move,
+    RestartInvocation: LeaderRequests.control,
     SubmitScheduleChange: LeaderRequests.change_schedule,
     ReadSchedules: LeaderRequests.read_schedules,
 }

@@ -56,6 +56,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types import wal
 from restate_node.types.data_format import Feature
+from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
@@ -122,6 +123,7 @@ class LeaderWork:
     def stop(self) -> None:
         """End everything at once."""
         self.invoker.close()
+        self._services.incidents.end_window()  # The node may be stopping.
         for task in self._tasks:
             task.cancel()
         reason = f"partition {self._partition.id} is no longer led by this node"
@@ -174,6 +176,8 @@ class LeaderWork:
                 self.requests.operated(effect)
             case ScheduleChanged():
                 self._schedules.changed(effect)
+            case Incident():
+                self._observer.incident(effect)
             case ArgumentMissing():
                 self.requests.argument_missing(effect)
             case (

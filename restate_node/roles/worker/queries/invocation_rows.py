@@ -29,7 +29,7 @@ from restate_node.protocol.partition.journal_events import (
     last_transient_error,
 )
 from restate_node.protocol.partition.lifecycle import arrivals
-from restate_node.protocol.partition.operations import NOTED, operations_of
+from restate_node.protocol.partition.operations import NOTED, operations_of, restarted_as
 from restate_node.protocol.partition.stages import STAGES, Stage
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.roles.worker.invoker.context import Services
@@ -51,6 +51,8 @@ Values = Mapping[str, Any]
 Wanted = frozenset[str]
 """The columns that the query reads; others may be left out."""
 _Column = Callable[[RawInvocationId, InvocationRecord], Any]
+_OF_HANDLERS: Final = (Origin.SERVICE, Origin.HOOK)
+"""The caller of an event is the invocation that has failed."""
 
 
 class Tables(IndexReader, Protocol):
@@ -137,7 +139,7 @@ def _of_caller(read: Callable[[Any], Any]) -> _Column:
     """A column that only calls of other handlers have."""
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
-        caller = record.caller if record.origin is Origin.SERVICE else None
+        caller = record.caller if record.origin in _OF_HANDLERS else None
         return None if caller is None else read(caller)
 
     return column
@@ -165,7 +167,7 @@ def _queue_id(invocation: RawInvocationId, record: InvocationRecord) -> str | No
 
 def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
     match record.origin:
-        case Origin.SERVICE if record.caller is not None:
+        case Origin.SERVICE | Origin.HOOK if record.caller is not None:
             return "service"
         case Origin.RESTART_AS_NEW if record.restarted_from is not None:
             return "restart_as_new"
@@ -176,6 +178,11 @@ def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
 def _restarted_from(_: RawInvocationId, record: InvocationRecord) -> str | None:
     former = record.restarted_from if record.origin is Origin.RESTART_AS_NEW else None
     return None if former is None else id_text(former)
+
+
+def _restarted_as(_: RawInvocationId, record: InvocationRecord) -> str | None:
+    new = restarted_as(record)
+    return None if new is None else id_text(new)
 
 
 def _completion_result(_: RawInvocationId, record: InvocationRecord) -> str | None:
@@ -232,6 +239,7 @@ _STORED: Final[Mapping[str, _Column]] = {
     "invoked_by_id": _of_caller(lambda caller: id_text(caller.invocation)),
     "invoked_by_target": _of_caller(lambda caller: str(caller.target)),
     "restarted_from": _restarted_from,
+    "restarted_as": _restarted_as,
     "pinned_deployment_id": lambda _, r: None if r.pinned is None else r.pinned.deployment,
     "pinned_service_protocol_version": lambda _, r: (
         None if r.pinned is None else r.pinned.protocol_version

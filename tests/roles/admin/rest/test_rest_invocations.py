@@ -8,12 +8,14 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from restate_node.cluster.partition_calls import CallPatience, PartitionCalls, Unanswered
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.admin.invocation_control import (
     ControlRequest,
     InvocationControl,
     PinnedService,
 )
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.types.data_format import HIGHEST_FORMAT, Format
 from restate_node.types.execution.invocations import id_text, partition_key_of_id, raw_id
 from restate_node.types.ids import LeaderEpoch, PartitionId
 from restate_node.types.introspection import SYS_INVOCATION_STATUS
@@ -25,6 +27,7 @@ from restate_node.types.messages.invocations import (
     Controlled,
     ControlStatus,
     ReadRows,
+    RestartInvocation,
     Rows,
 )
 from tests.roles.admin.admin_world import HandLiveness, World, life
@@ -72,6 +75,7 @@ async def test_actions(bench: Bench, action: str, control: Control) -> None:
         (ControlStatus.NOT_BEGUN, 425),
         (ControlStatus.PREFIX_OPEN, 400),
         (ControlStatus.PIN_FIXED, 409),
+        (ControlStatus.KEY_TAKEN, 409),
     ],
 )
 async def test_answers(bench: Bench, status: ControlStatus, expected: int) -> None:
@@ -90,6 +94,20 @@ async def test_restart_tells_the_new_id(bench: Bench) -> None:
     bench.controls.answer = Controlled(ControlStatus.DONE, raw_id(1, 9))
     reply = await bench.call("PATCH", f"{PATH}/restart-as-new")
     assert reply.json == {"new_invocation_id": id_text(raw_id(1, 9))}
+
+
+async def test_restart_under_a_new_key(bench: Bench) -> None:
+    """Goal: the key reaches the partition with the newest deployment, unless it is malformed."""
+    newest = await bench.register("http://a/", service("Greeter"))
+    bench.controls.standing = PinnedService("Greeter", True, "dp_gone", 6)
+    bench.controls.answer = Controlled(ControlStatus.DONE, raw_id(1, 9))
+    assert (await bench.call("PATCH", f"{PATH}/restart-as-new?from=3&key=a%2Fb")).status == 200
+    for key in ("", "k" * 20_000):
+        assert "'key'" in (await bench.call("PATCH", f"{PATH}/restart-as-new?key={key}")).refused(
+            400
+        )
+    [asked] = bench.controls.asked
+    assert (asked.key, asked.copy_entries, asked.deployment) == ("a/b", 3, newest)
 
 
 async def two_deployments(bench: Bench) -> dict[str, str]:
@@ -212,6 +230,7 @@ async def test_what_is_refused_here(bench: Bench) -> None:
 
 def control_world(
     scenario: Callable[[World, InvocationControl], Awaitable[None]],
+    known: Format = HIGHEST_FORMAT,
 ) -> None:
     """Node 1 asks, node 2 leads both partitions."""
 
@@ -226,7 +245,9 @@ def control_world(
         )
         host = world.hosts[1]
         calls = PartitionCalls(host.cache, liveness, host.fabric, CallPatience(unanswered_s=5))
-        await scenario(world, InvocationControl(calls, random.Random(3)))
+        await scenario(
+            world, InvocationControl(calls, random.Random(3), ClusterFormat(lambda: known))
+        )
 
     simulate(1, main)
 
@@ -242,7 +263,7 @@ def test_control_goes_to_the_leader_of_its_partition() -> None:
                 raise RpcFailure(RpcCode.CONNECTION_LOST, "perhaps")
             return Controlled(ControlStatus.DONE, request.new_invocation)
 
-        world.hosts[2].fabric.router.serve(ControlInvocation, answer)
+        world.hosts[2].fabric.router.serve(RestartInvocation, answer)
         done = await control.control(ControlRequest(Control.RESTART_AS_NEW, ID))
         first, second = asked
         assert first == second and first.partition == 1 and first.invocation == ID
@@ -250,6 +271,21 @@ def test_control_goes_to_the_leader_of_its_partition() -> None:
         assert partition_key_of_id(done.new_invocation) == partition_key_of_id(ID)
 
     control_world(scenario)
+
+
+def test_a_new_key_needs_all_nodes_upgraded() -> None:
+    """Goal: beside 0.3.0 a plain restart has its old form, and one with a key is refused."""
+
+    async def scenario(world: World, control: InvocationControl) -> None:
+        async def answer(_: Peer, request: ControlInvocation) -> Controlled:
+            return Controlled(ControlStatus.DONE, request.new_invocation)
+
+        world.hosts[2].fabric.router.serve(ControlInvocation, answer)
+        assert (await control.control(ControlRequest(Control.RESTART_AS_NEW, ID))).new_invocation
+        with pytest.raises(Unanswered, match="all nodes of the cluster are upgraded"):
+            await control.control(ControlRequest(Control.RESTART_AS_NEW, ID, key="new"))
+
+    control_world(scenario, Format.THIRD)
 
 
 def test_standing_of_an_invocation() -> None:

@@ -7,7 +7,7 @@ import { h, redraw } from "./dom.js";
 import { count, number } from "./format.js";
 import { deploymentOf, may, serviceNamed } from "./session.js";
 import { invocationLink, readReasons, statusBadge } from "./status.js";
-import { button, checkbox, notice, select, snippet, toast } from "./widgets.js";
+import { button, checkbox, input, notice, select, snippet, toast } from "./widgets.js";
 
 const REACHED_MAX = 100;
 const BATCH_IDS = 100;
@@ -104,10 +104,18 @@ const effectOf = (action, step) => [
 
 function isPossible(action, invocation) {
   if (!may("operate") || !action.statuses.includes(invocation.status)) return false;
-  const handlers = serviceNamed(invocation.target_service_name)?.handlers;
-  const handler = handlers?.find(({ name }) => name === invocation.target_handler_name);
-  return action !== RESTART || (invocation.journal_size > 0 && handler?.ty !== "Workflow");
+  return action !== RESTART || invocation.journal_size > 0;
 }
+
+function isWorkflowRun(invocation) {
+  const handlers = serviceNamed(invocation.target_service_name)?.handlers;
+  return handlers?.find(({ name }) => name === invocation.target_handler_name)?.ty === "Workflow";
+}
+
+const keyChoice = (parameters) => [
+  input("New key", parameters, "key", { required: true }),
+  h("p", "A workflow runs once for each key. It keeps the state and promises of the kept steps."),
+];
 
 export const actionButtons = (invocation) =>
   ACTIONS.map(
@@ -130,6 +138,8 @@ function confirm(action, invocation, step) {
   const next = pinned ?? serviceNamed(invocation.target_service_name)?.deployment_id;
   const resumes = action.path === "resume";
   const parameters = { from: step && step.index - 1 };
+  const needsKey = action === RESTART && isWorkflowRun(invocation);
+  if (needsKey) parameters.key = `${invocation.target_service_key}-2`;
   openDialog({
     title: `${action.verb}: ${invocation.target}`,
     verb: action.verb === "Cancel" ? "Cancel invocation" : action.verb,
@@ -141,6 +151,7 @@ function confirm(action, invocation, step) {
     },
     render: ({ calls, latest }) => [
       effectOf(action, step),
+      needsKey && keyChoice(parameters),
       calls && reach(calls),
       latest
         ? deploymentChoice(parameters, pinned, latest)

@@ -81,6 +81,7 @@ const operation = ({ operation: verb, by, at_ms }) =>
 
 function details(invocation) {
   const { invoked_by_id: caller, restarted_from: former, completed_at, limit_key } = invocation;
+  const successor = invocation.restarted_as;
   const { service, key, scope } = objectOf(invocation);
   const deployment = invocation.pinned_deployment_id ?? invocation.last_attempt_deployment_id;
   const operations = JSON.parse(invocation.operations_json ?? "[]");
@@ -94,6 +95,7 @@ function details(invocation) {
       ? link(toInvocation(caller), invocation.invoked_by_target)
       : !former && invocation.invoked_by,
     "Restart of": former && link(toInvocation(former), shortId(former)),
+    "Restarted as": successor && link(toInvocation(successor), shortId(successor)),
     "Idempotency key": invocation.idempotency_key,
     Deployment: deploymentOf(deployment)?.uri ?? deployment,
     Created: localTime(invocation.created_at),

@@ -1,0 +1,80 @@
+"""Finds the hook of a handler in the schema, and says why one cannot be used.
+
+The leader asks at the end of a run (`roles.worker.invoker.hooks`), the registry before it stores a
+deployment, and a diagnosis for all that is registered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.hook_names import ON_FAILURE, parse_hook_name
+from restate_node.types.execution.invocations import Retention
+from restate_node.types.execution.schema import HandlerDefaults, Schema, Service
+from restate_node.types.execution.targets import ServiceType, Target
+
+SHOWN_CHARACTERS_MAX: Final = 100
+NOT_UPGRADED: Final = "hooks are not available until all nodes of the cluster are upgraded"
+
+
+class UnusableHook(Exception):
+    """No event can be sent to the hook. The text says what to change."""
+
+
+class FoundHook(NamedTuple):
+    """Where events go."""
+
+    target: Target
+    retention: Retention
+
+
+def hook_name(
+    schema: Schema, defaults: HandlerDefaults, target: Target, deployment: str | None
+) -> str:
+    """The hook of an invocation; empty if it has none. The latest revision decides, so a new hook
+    also covers the invocations that are open. If that lacks the handler, their deployment does.
+    """
+    service, handler = target.service, target.handler
+    found = schema.handler(service, handler, defaults)
+    found = found or schema.handler(service, handler, defaults, deployment)
+    return defaults.on_failure if found is None else found.on_failure
+
+
+def find_hook(
+    schema: Schema, defaults: HandlerDefaults, formats: ClusterFormat, name: str, failing: str
+) -> FoundHook:
+    """The handler for the events of the service `failing`. Raises UnusableHook."""
+    if not formats.has(Feature.HOOKS):
+        raise UnusableHook(NOT_UPGRADED)
+    try:
+        service, key, handler = parse_hook_name(name)
+    except ValueError as error:
+        raise UnusableHook(str(error)) from None
+    found = schema.handler(service, handler, defaults)
+    if found is None:
+        raise UnusableHook("no such handler is registered: register it first, or correct the name")
+    if found.kind.service_type is ServiceType.WORKFLOW:
+        raise UnusableHook("it is a workflow, which runs once: name a service or an object")
+    if key and not found.kind.is_keyed:
+        raise UnusableHook("it is a service: leave out the key")
+    key = (key or failing) if found.kind.is_keyed else ""
+    return FoundHook(Target(found.kind, service, handler, key), found.retention())
+
+
+def hook_problems(
+    schema: Schema, defaults: HandlerDefaults, formats: ClusterFormat, services: Iterable[Service]
+) -> Iterator[str]:
+    """One line for each hook that the defaults or the services name, and that cannot be used."""
+    named = {defaults.on_failure: "default-on-failure"}
+    for service in services:
+        for part in (service, *service.handlers.values()):
+            named.setdefault(part.metadata.get(ON_FAILURE, ""), service.name)
+    for name, where in named.items():
+        try:
+            if name:
+                find_hook(schema, defaults, formats, name, where)
+        except UnusableHook as error:
+            yield f"the hook {name[:SHOWN_CHARACTERS_MAX]!r} of {where} cannot be used: {error}"

@@ -1,0 +1,138 @@
+"""Continues a workflow that has ended under a new key, which may belong to another partition.
+
+    former key    Restart ─▶ CarryOver … CarryOver, ContinueWorkflow ─┐
+    new key                   ┌─ begins, unless the key is taken ◀────┘
+    former key                └▶ WorkflowContinued ─▶ the link, and the operator's answer
+
+Each entry and each promise travels in a message of its own. So no record grows with the journal,
+and the outbox sends large values along. The last message creates the invocation with its journal,
+state and promises in one transaction. `restart` says which entries are kept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.carried_table import Part, parts_prefix, read_parts, write_part
+from restate_node.protocol.partition.commands.calls import resolve
+from restate_node.protocol.partition.commands.entries import change_state
+from restate_node.protocol.partition.commands.invoke import begin
+from restate_node.protocol.partition.commands.promises import settle
+from restate_node.protocol.partition.commands.restart import call_again, kept_journal, pin_of
+from restate_node.protocol.partition.effects import Operated
+from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.journal_table import JournalRow
+from restate_node.protocol.partition.lifecycle import forget, owner_of
+from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.operations import note_operation, note_restart, result_of
+from restate_node.protocol.partition.promise_table import DatedPromise, promises_of
+from restate_node.protocol.partition.tables import StateOwner
+from restate_node.types.execution.invocations import Invocation, partition_key_of_id
+from restate_node.types.execution.journal import is_command
+from restate_node.types.execution.journal_commands import (
+    CompletePromise,
+    GetPromise,
+    WorkflowTarget,
+)
+from restate_node.types.messages.invocations import ControlStatus
+from restate_node.types.wal import (
+    CarryOver,
+    ContinueWorkflow,
+    KeptEntry,
+    KeptPromise,
+    Restart,
+    WorkflowContinued,
+)
+
+
+def send_workflow(
+    machine: Machine, request: Restart, key: str, record: InvocationRecord
+) -> ControlStatus:
+    """Send what the workflow keeps to its new key. After ACCEPTED, the answer follows later."""
+    if not record.target.kind.is_workflow_run or request.new_invocation is None:
+        return ControlStatus.UNSUPPORTED
+    kept = kept_journal(machine, request, record)
+    if isinstance(kept, ControlStatus):
+        return kept
+    target = replace(record.target, key=key)
+    new = resolve(WorkflowTarget(target.service, key, target.scope))
+    parts: list[Part] = [KeptEntry(row.entry, row.at_ms) for row in kept]
+    parts += _kept_promises(machine, request, record, kept)
+    for number, part in enumerate(parts):
+        machine.send(partition_key_of_id(new), CarryOver(request.invocation, new, number, part))
+    call = replace(
+        call_again(machine, request, record, request.new_invocation), id=new, target=target
+    )
+    machine.send(partition_key_of_id(new), ContinueWorkflow(request, call, pin_of(request, record)))
+    return ControlStatus.ACCEPTED
+
+
+def _kept_promises(
+    machine: Machine, request: Restart, record: InvocationRecord, kept: list[JournalRow]
+) -> Iterator[KeptPromise]:
+    """Those that were completed at the entry of the restart, or whose outcome a kept entry has."""
+    meanings = (machine.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
+    used = {one.name for one in meanings if isinstance(one, GetPromise | CompletePromise)}
+    for name, promise in promises_of(machine.rows, owner_of(request.invocation, record)):
+        entries = len(kept) if promise.entries is None else min(promise.entries, len(kept))
+        was_completed = promise.entries is not None and promise.entries <= request.copy_entries + 1
+        if promise.outcome is not None and (was_completed or name in used):
+            yield KeptPromise(name, promise.outcome, entries)
+
+
+def keep_part(machine: Machine, message: CarryOver) -> None:
+    """Keep a part until the last message of its restart."""
+    machine.put(write_part(message))
+
+
+def continue_workflow(machine: Machine, message: ContinueWorkflow) -> None:
+    """Begin the workflow unless its key is taken, and answer the partition of the former key."""
+    request, call = message.request, message.invocation
+    prefix = parts_prefix(request.invocation, call.id)
+    holder = read_invocation(machine.rows, call.id)
+    is_free = holder is None or holder.is_hidden
+    if is_free:
+        if holder is not None:
+            forget(machine, call.id, holder)
+        journal = _restore(machine, call, read_parts(machine.rows, prefix))
+        begin(machine, call, journal, message.pinned)
+        note_operation(machine, call.id, request.control, request.by)
+    machine.clear(prefix)
+    answer = WorkflowContinued(request, call.id if is_free else None)
+    machine.send(partition_key_of_id(request.invocation), answer)
+
+
+def _restore(machine: Machine, call: Invocation, parts: list[Part]) -> list[JournalRow]:
+    """Write state and promises under the new key. Returns the journal."""
+    target = call.target
+    owner = StateOwner(partition_key_of_id(call.id), target.service, target.key, target.scope)
+    journal: list[JournalRow] = []
+    for part in parts:
+        if isinstance(part, KeptPromise):
+            settle(machine, owner, part.name, DatedPromise(part.outcome, entries=part.entries))
+            continue
+        journal.append(JournalRow(len(journal), part.entry, part.at_ms))
+        if is_command(part.entry.kind):
+            change_state(machine, owner, machine.codec.meaning(part.entry))
+    return journal
+
+
+def workflow_continued(machine: Machine, answer: WorkflowContinued) -> None:
+    """Answer the operator. A request that was sent twice finds the key taken by its first copy."""
+    request, new = answer.request, answer.new_invocation
+    if new is not None:
+        note_operation(machine, request.invocation, request.control, request.by)
+        note_restart(machine, request, new)
+    new = new or result_of(machine, request)
+    status = ControlStatus.KEY_TAKEN if new is None else ControlStatus.DONE
+    machine.effects.append(Operated(request.ticket, status, new))
+
+
+COMMANDS: Final[Commands] = {
+    CarryOver: keep_part,
+    ContinueWorkflow: continue_workflow,
+    WorkflowContinued: workflow_continued,
+}

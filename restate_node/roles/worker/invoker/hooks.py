@@ -1,0 +1,47 @@
+"""Adds the hook to the last report of a run. Replicas may know different schemas, so the leader
+looks it up. They decide whether it gets an event (`protocol.partition.incidents`).
+
+Drives `protocol.invocation.hooks`.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import asdict
+
+from restate_node.protocol.invocation.hooks import UnusableHook, find_hook, hook_name
+from restate_node.protocol.sticky_keys import available_key
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.types.execution.invocations import Success, raw_id
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.journal_commands import Output
+from restate_node.types.execution.targets import Target
+from restate_node.types.wal import AttemptProgress, AttemptProgressWithHook, Hook
+
+
+def with_hook(
+    report: AttemptProgress, target: Target, deployment: str | None, context: RunContext
+) -> AttemptProgress:
+    """The report that pauses or ends an invocation, with its hook if it may need one."""
+    services, rng = context.services, context.rng
+    schema, defaults = services.schema.value, services.defaults.value
+    name = hook_name(schema, defaults, target, deployment)
+    if not name or _shows_success(report, context):
+        return report
+    try:
+        hook, retention = find_hook(schema, defaults, services.cluster_format, name, target.service)
+    except UnusableHook:
+        return report  # The invocation must not wait for that. A finding names the hook.
+    if hook.kind.is_keyed:
+        key = hook.partition_key(None, 0)
+    else:
+        key = available_key(hook.service, services.distance, rng)
+    event = raw_id(key, rng.getrandbits(128) or 1)
+    return AttemptProgressWithHook(**asdict(report), hook=Hook(event, hook, retention))
+
+
+def _shows_success(report: AttemptProgress, context: RunContext) -> bool:
+    """The output may also be in an earlier report. Then only the replicas know it."""
+    if not report.entries or (last := report.entries[-1]).kind != MessageType.OUTPUT_COMMAND:
+        return False
+    meaning = context.services.journal.meaning(Entry(last.kind, last.payload))
+    return isinstance(meaning, Output) and type(meaning.outcome) is Success

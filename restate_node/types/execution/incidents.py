@@ -1,0 +1,32 @@
+"""An incident: an invocation has failed for good, or is paused after failed attempts.
+
+Its JSON is the argument of a hook, so users' code depends on these names.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+MESSAGE_CHARACTERS_MAX: Final = 4096
+
+IncidentStatus: TypeAlias = Literal["failed", "paused"]
+
+
+class Incident(msgspec.Struct, frozen=True):
+    """What a hook, the log and the metric learn."""
+
+    id: str
+    target: str
+    service: str
+    scope: str | None
+    status: IncidentStatus
+    code: int
+    message: str
+    step: str | None
+    """The name of the step or call that failed last."""
+    attempts: int
+    """How many attempts in a row have failed there."""
+    caller: str | None
+    """The id of the invocation that made the call."""
