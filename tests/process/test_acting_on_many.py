@@ -53,10 +53,23 @@ async def fan_out(ctx: restate.Context, count: int) -> int:
     return count
 
 
+parcel = restate.Workflow("Parcel")
+
+
+@parcel.main()
+async def ship(ctx: restate.WorkflowContext) -> None:
+    def post() -> None:
+        if not ctx.key().endswith("-2"):
+            raise restate.TerminalError("no van")
+
+    await ctx.run_typed("pack", lambda: runs.update([("pack", ctx.key())]))
+    await ctx.run_typed("post", post)
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     with shop.cluster(tmp_path_factory.mktemp("many"), 1) as [started]:
-        shop.register(started, serve_here(mail, shop.greeter, shop.payment))
+        shop.register(started, serve_here(mail, parcel, shop.greeter, shop.payment))
         yield started
 
 
@@ -121,6 +134,23 @@ def test_a_restart_that_fails_is_restarted(invocations: Invocations, node: NodeP
     assert list(invocations("restart", "--failure", "full", "--from", "2")["restarts"]) == [second]
     invocations.wait_for(3, "--failure", "full", "--status", "failed")
     assert (runs["render", "b"], runs["post", "b"]) == (2, 3)
+
+
+def test_workflows_continue_under_new_keys(invocations: Invocations, node: NodeProcess) -> None:
+    """Goal: `{key}` gives each its own. A missing or taken key is an error that changes nothing."""
+    ids = [send(node, f"Parcel/{key}/ship") for key in ("p1", "p2", "p3")]
+    invocations.wait_for(3, "--service", "Parcel", "--status", "failed")
+    [refusal] = invocations("restart", ids[0])["errors"]
+    assert "needs a new 'key'" in refusal["error"]
+    [refusal] = invocations("restart", ids[0], "--key", "p2")["errors"]
+    assert "choose another key" in refusal["error"]
+    restart = ("restart", "--service", "Parcel", "--from", "post", "--key", "{key}-2")
+    restarts = invocations(*restart)["restarts"]
+    new = invocations.wait_for(3, "--service", "Parcel", "--status", "succeeded")
+    assert {row["restarted_from"]: row["id"] for row in new} == restarts
+    assert {row["target"] for row in new} == {f"Parcel/p{n}-2/ship" for n in (1, 2, 3)}
+    assert {key for step, key in runs if step == "pack"} == {"p1", "p2", "p3"}
+    assert invocations(*restart)["matched"] == 0
 
 
 def test_a_repeated_batch_restarts_once(invocations: Invocations, node: NodeProcess) -> None:
