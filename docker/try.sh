@@ -9,7 +9,7 @@
 #   docker/try.sh docker-compose.yml   another file, such as Restate's own: see README.md for what changes
 #
 # Variables: ENGINE podman or docker · BASE_IMAGE, BUILD_FLAGS for the build (see Dockerfile)
-#            S3_IMAGE the store; if it cannot be pulled, Dockerfile.s3 stands in
+#            S3_IMAGE the store; if it cannot be pulled, Dockerfile.s3 replaces it
 #            PUBLISH no: leave the ports of this machine alone · WAIT_MAX seconds for each wait
 set -eu
 
@@ -54,7 +54,7 @@ choose_store() {
     store=${S3_IMAGE:-quay.io/minio/minio}
     "$engine" image inspect "$store" > "$scratch/pull" 2>&1 && return
     "$engine" pull "$store" > "$scratch/pull" 2>&1 && return
-    echo "$store cannot be pulled: $stand_in stands in"
+    echo "$store cannot be pulled: $stand_in replaces it"
     build Dockerfile.s3 "$stand_in"
     store=$stand_in
 }

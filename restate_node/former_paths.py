@@ -1,7 +1,8 @@
 """Keeps the imports working that programs wrote for earlier releases.
 
-`MOVED` has the modules with a new path, and `SPLIT` those from which names have moved. One finder
-serves both, so no other module knows its past. `restate_node/__init__.py` installs it.
+`MOVED` has the modules with a new path, `SPLIT` those from which names have moved, and `RENAMED`
+those with new names. One finder serves all three, so no other module knows its past.
+`restate_node/__init__.py` installs it.
 """
 
 from __future__ import annotations
@@ -118,6 +119,7 @@ MOVED: Final = {
     "roles.admin.why": "roles.admin.controller.why",
     "roles.admin.worker_states": "roles.admin.controller.worker_states",
     "roles.metadata_server.post": "roles.metadata_server.raft_transport",
+    "roles.metadata_server.member": "roles.metadata_server.participant",
     "roles.worker.absences": "roles.worker.leader.unknown_invocations",
     "roles.worker.bootstrap": "roles.worker.replica.bootstrap",
     "roles.worker.buffered_rows": "roles.worker.replica.buffered_rows",
@@ -279,6 +281,69 @@ SPLIT: Final = {
     "types.options": "types.options",
 }
 """Where the names are now: in this module, or in the modules within this package."""
+RENAMED: Final = {
+    "bifrost.replicated.loglet_nodes": "LogletNodes.members=effective",
+    "cluster.fact_collection": "ask_members=ask_nodes",
+    "cluster.metadata_cache": "MetadataCache.is_member_address=is_node_address",
+    "ctl.commands.metadata_server.voters": "membership_report=voters_report",
+    "ctl.commands.nodes.configuration": "MEMBERS=NODES Member=NodeRow",
+    "ctl.output.snapshot_rows": "Verdict=Verified",
+    "fabric.directory": "Directory.is_member_address=is_node_address",
+    "ingest.series": "Verdict=Relation",
+    "node.boot": "become_member=enter_cluster",
+    "node.local_cluster": "Member=LocalNode members=local_nodes",
+    "node.marker": "MarkerOfMember=MarkerOfNode",
+    "protocol.diagnosis.redundancy": "members_without_vote=voters_without_vote",
+    "protocol.gossip.detector": "FailureDetector.members_changed=nodes_changed",
+    "protocol.gossip.peer": "PeerRecord.member_changed=node_changed",
+    "protocol.partition.invocation_groups": (
+        "Member=Indexed member_keys=index_keys members=in_order Group.with_member=with_invocation "
+        "Group.without_member=without_invocation"
+    ),
+    "protocol.raft.core": "RaftCore.members=voters RaftCore.propose_members=propose_voters",
+    "protocol.raft.leader": "Leader.propose_members=propose_voters",
+    "protocol.raft.log": (
+        "RaftLog.members=voters RaftLog.members_at=voters_at RaftLog.members_index=voters_index"
+    ),
+    "protocol.raft.ready": (
+        "AddMember=AddVoter MembershipChange=VoterChange RemoveMember=RemoveVoter"
+    ),
+    "protocol.raft.recovery": (
+        "members_after=voters_after stored_members=stored_voters GroupRecovery.members=voters"
+    ),
+    "protocol.rule_mistakes": "slip_in=mistake_in",
+    "protocol.schedules.timetable": "Step=NextMoments",
+    "roles.metadata_server.keeper": "MembershipKeeper=VoteKeeper",
+    "roles.metadata_server.participant": "Member=Participant",
+    "roles.metadata_server.replica": (
+        "Replica.change_members=change_voters Replica.is_member=is_voter Replica.members=voters"
+    ),
+    "roles.worker.queries.invocation_lists": (
+        "MEMBERS_AT_ONCE=INVOCATIONS_AT_ONCE MEMBERS_MAX=INVOCATIONS_MAX"
+    ),
+    "runtime.simulated.links": "Links.mend=uncut",
+    "runtime.simulated.network": "SimNetwork.mend=uncut",
+    "sim.diagnosis.trial": "Outcome=TrialResult",
+    "sim.history.events": "Progress=ReplicaProgress",
+    "sim.linearizability": "Outcome=StateAfter",
+    "types.diagnosis.facts": "Progress=ReplicaPosition",
+    "types.messages.forming": "Standing.MEMBER=JOINED",
+    "types.messages.metadata": (
+        "MembershipReply=ChangeReply MembershipVerdict=ChangeVerdict "
+        "NOT_MEMBER_TEXT=NOT_VOTER_TEXT NotMember=NotVoter "
+        "ChangeVerdict.ALREADY_MEMBER=ALREADY_VOTER ChangeVerdict.NOT_A_MEMBER=NOT_A_VOTER "
+        "MetadataServerStatus.members=voters MetadataServerStatus.members_version=voters_version"
+    ),
+    "types.nodes": (
+        "NodesConfiguration.members=all_nodes NodesConfiguration.members_by_host=nodes_by_host"
+    ),
+    "types.raft": (
+        "Members=Voters decode_members=decode_voters encode_members=encode_voters "
+        "Voters.with_member=with_voter Voters.without_member=without_voter "
+        "SnapshotMeta.members=voters"
+    ),
+}
+"""For each module, `former=current` or `Class.former=current`."""
 
 
 def current_path(module: str) -> str:
@@ -297,24 +362,40 @@ class FormerPaths:
     ) -> ModuleSpec | None:
         if current_path(fullname) != fullname:
             return ModuleSpec(fullname, cast(Any, self))
-        if not fullname.startswith(PACKAGE) or fullname.removeprefix(PACKAGE) not in SPLIT:
+        path_within = fullname.removeprefix(PACKAGE)
+        if path_within == fullname or not (path_within in SPLIT or path_within in RENAMED):
             return None
         if (spec := PathFinder.find_spec(fullname, path)) is not None:
-            spec.loader_state, spec.loader = spec.loader, cast(Any, self)
+            spec.loader = cast(Any, _WithFormerNames(spec.loader))
         return spec
 
     def create_module(self, spec: ModuleSpec) -> None:
         """An ordinary module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace a moved module by the one at its new path. Load a split one as Python would."""
-        name, spec = module.__name__, cast(ModuleSpec, module.__spec__)
-        if current_path(name) != name:
-            sys.modules[name] = import_module(current_path(name))
-            return
-        loader = module.__loader__ = spec.loader = spec.loader_state
-        loader.exec_module(module)
-        vars(module)["__getattr__"] = partial(_moved_name, name)
+        """Replace a moved module by the one at its new path."""
+        sys.modules[module.__name__] = import_module(current_path(module.__name__))
+
+
+class _WithFormerNames:
+    """Python's own loader of a module, which also adds the former names."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        path = module.__name__.removeprefix(PACKAGE)
+        if path in SPLIT:
+            vars(module)["__getattr__"] = partial(_moved_name, module.__name__)
+        for pair in RENAMED.get(path, "").split():
+            former, current = pair.split("=")
+            within, _, former = former.rpartition(".")
+            owner = getattr(module, within) if within else module
+            setattr(owner, former, getattr(owner, current))
 
 
 def _moved_name(former: str, name: str) -> Any:

@@ -64,7 +64,7 @@ async def patch_until_committed(
 
     Raises WorldFailed with the last reason.
     """
-    survivors = [member.id for member in node.cache.nodes.value.members() if member.id != dead.id]
+    survivors = [member.id for member in node.cache.nodes.value.all_nodes() if member.id != dead.id]
     key = key_of(node, partition)
     give_up_at = monotonic() + GIVE_UP_S
     for attempt in count():

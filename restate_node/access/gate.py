@@ -28,7 +28,7 @@ from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
 
 _OFF, _REQUIRE = AuthMode.OFF, AuthMode.REQUIRE
-"""Each call compares them, and a member of an enumeration is slow to look up."""
+"""Each call compares them, and a value of an enumeration is slow to look up."""
 
 
 class Denied(Exception):

@@ -214,21 +214,21 @@ class Appender:
             if not self._submit(segment, self._joinable()):
                 return
 
-    def _submit(self, segment: OpenSegment, members: list[_Pending]) -> bool:
+    def _submit(self, segment: OpenSegment, joined: list[_Pending]) -> bool:
         """Return False if the loglet's window is full. The next acknowledgement then retries."""
-        batch = join([pending.batch for pending in members])
-        taken = segment.loglet.append(batch, partial(self._ended, segment, members))
+        batch = join([pending.batch for pending in joined])
+        taken = segment.loglet.append(batch, partial(self._ended, segment, joined))
         if not taken:
             if self._outstanding == 0 and self._retry_send is None:
                 self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
             return False
         self._outstanding += 1
-        self._was_joined = len(members) > 1
-        self._sent.append(members)
-        if len(members) == len(self._unsent):
+        self._was_joined = len(joined) > 1
+        self._sent.append(joined)
+        if len(joined) == len(self._unsent):
             self._unsent.clear()
         else:
-            for _ in members:
+            for _ in joined:
                 self._unsent.popleft()
         return True
 
@@ -239,25 +239,25 @@ class Appender:
     def _joinable(self) -> list[_Pending]:
         if self._bytes <= JOINED_BYTES_MAX:  # With their overhead, these are few enough, too.
             return list(self._unsent)
-        members: list[_Pending] = []
+        joined: list[_Pending] = []
         size = 0
         for pending in self._unsent:
             size += len(pending.batch.body)
-            if members and (size > JOINED_BYTES_MAX or len(members) == JOINED_BATCHES_MAX):
+            if joined and (size > JOINED_BYTES_MAX or len(joined) == JOINED_BATCHES_MAX):
                 break
-            members.append(pending)
-        return members
+            joined.append(pending)
+        return joined
 
     # ------------------------------------------------------------ ends of submissions
 
-    def _ended(self, segment: OpenSegment, members: list[_Pending], result: AppendResult) -> None:
+    def _ended(self, segment: OpenSegment, joined: list[_Pending], result: AppendResult) -> None:
         if self._state is _State.CLOSED:
             return
         self._outstanding -= 1
         if result.status is AppendStatus.OK:
-            self._acknowledge(segment.base, members, result.first_offset)
+            self._acknowledge(segment.base, joined, result.first_offset)
         else:
-            for pending in members:
+            for pending in joined:
                 pending.maybe_written = pending.maybe_written or result.maybe_written
             self._must_pause = result.status is AppendStatus.OVERLOADED
             self._fall_back(None if self._must_pause else segment.index)
@@ -266,11 +266,11 @@ class Appender:
         elif self._unsent and self._turns_left <= 1:
             self._send()
 
-    def _acknowledge(self, base: Lsn, members: list[_Pending], offset: LogletOffset) -> None:
+    def _acknowledge(self, base: Lsn, joined: list[_Pending], offset: LogletOffset) -> None:
         first = self._sent.popleft()
-        assert first is members, "a loglet acknowledged out of order"
+        assert first is joined, "a loglet acknowledged out of order"
         lsn = to_lsn(base, offset)
-        for pending in members:
+        for pending in joined:
             batch = pending.batch
             self._bytes -= len(batch.body) + BATCH_OVERHEAD_BYTES
             pending.on_committed(lsn)
@@ -290,8 +290,8 @@ class Appender:
             self._settled()
 
     def _settled(self) -> None:
-        for members in reversed(self._sent):
-            self._unsent.extendleft(reversed(members))
+        for joined in reversed(self._sent):
+            self._unsent.extendleft(reversed(joined))
         self._sent.clear()
         self._state = _State.RECOVERING
         self._wake.set()
@@ -316,7 +316,7 @@ class Appender:
         self._state, self._segment = _State.CLOSED, None
         if self._retry_send is not None:
             self._retry_send.cancel()
-        sent = [pending for members in self._sent for pending in members]
+        sent = [pending for joined in self._sent for pending in joined]
         for pending in sent:
             pending.maybe_written = True
         for pending in (*sent, *self._unsent):

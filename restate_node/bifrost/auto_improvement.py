@@ -137,10 +137,10 @@ class AutoImprovement:
     def _event(self, log: LogId, chain: Chain, decision: ReconfigureLog) -> DecisionEvent:
         """Describe the change and the state before it, for operators."""
         logs, nodes = self._metadata.logs.value, self._metadata.nodes.value
-        members = ", ".join(plain_text(node) for node in decision.nodeset)
+        known = ", ".join(plain_text(node) for node in decision.nodeset)
         return DecisionEvent(
             at_ms=self._bifrost.unix_ms(),
-            decision=f"new segment with {decision.replication} on [{members}]",
+            decision=f"new segment with {decision.replication} on [{known}]",
             reason=decision.reason,
             inputs=log_inputs(chain, logs.configuration, nodes),
             alternatives=log_alternatives(decision.nodeset, nodes),

@@ -129,7 +129,7 @@ class SegmentMover:
             await self._trim(move, last)  # the log was trimmed meanwhile, without the new copies
 
     async def _seal(self, move: SegmentMove) -> None:
-        """A new member must reject the loglet's sequencer, as the former members do."""
+        """A new node must reject the loglet's sequencer, as the former nodes do."""
         request = Seal(move.params.loglet_id, move.params.sequencer)
         async for node, answer in ask_each(
             self._fabric, move.targets, request, LogletHeader, timeout_s=ANSWER_TIMEOUT_S
@@ -162,8 +162,8 @@ class SegmentMover:
             self._record(log, f"loglet {_name(move)} moves to {copies}", move.reason)
 
     def _generations(self, move: SegmentMove) -> list[GenerationalNodeId]:
-        members = self._metadata.nodes.value.members()
-        return [node.current_generation for node in members if node.id in move.targets]
+        nodes = self._metadata.nodes.value.all_nodes()
+        return [node.current_generation for node in nodes if node.id in move.targets]
 
     def _record(self, log: LogId, decision: str, reason: str) -> None:
         event = DecisionEvent(self._membership.clock.unix_ms(), decision, reason)

@@ -140,9 +140,7 @@ class ServerRepair:
         _check(await self._server.refresh())
         node = self._metadata.nodes.value.find(self._me)
         if node is None:
-            raise RepairRefused(
-                f"{self._me} is no longer a member of the cluster: restart the node"
-            )
+            raise RepairRefused(f"{self._me} is no longer in the cluster: restart the node")
         self.progress.before = node.storage_state
         _check(unrepairable(node))
         vote_problem = await self._restore_vote()

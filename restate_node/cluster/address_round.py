@@ -53,7 +53,7 @@ class AddressRound:
     async def ask(
         self, me: Introduction, known: Iterable[str], on_met: Callable[[Met], None]
     ) -> list[AskedAddress]:
-        """Ask all addresses. Returns early when a member of a cluster has answered."""
+        """Ask all addresses. Returns early when a node of a cluster has answered."""
         all_asked: list[AskedAddress] = []
         targets: dict[str, _Target] = {}
         for seed, found in enumerate(await asyncio.gather(*map(self._resolve, self._configured))):
@@ -75,7 +75,7 @@ class AddressRound:
                 on_met(answer)
             asked = await self._asked_address(by_address[address], answer)
             all_asked.append(asked)
-            if asked.answer is not None and asked.answer.standing is Standing.MEMBER:
+            if asked.answer is not None and asked.answer.standing is Standing.JOINED:
                 break
         return all_asked
 
@@ -124,7 +124,7 @@ class AddressRound:
             return RpcFailure(RpcCode.TIMEOUT, "no answer in time")
         if isinstance(reply.answer, NotFounded):
             return RpcFailure(RpcCode.NOT_READY, "a node of release 0.1.0 without a cluster")
-        return Met(Introduction(0, address, address, Standing.MEMBER, (address,)))
+        return Met(Introduction(0, address, address, Standing.JOINED, (address,)))
 
 
 def _is_name(address: str) -> bool:

@@ -48,7 +48,7 @@ class Contact:
         nodes, was_cut_off = self._metadata.nodes.value, self._is_cut_off
         alive = {node.id for node in self._membership.alive.value}
         missing = self._membership.out_of_reach.value | (self._missing - alive)
-        self._missing = missing.intersection(node.id for node in nodes.members())
+        self._missing = missing.intersection(node.id for node in nodes.all_nodes())
         self._is_cut_off = is_cut_off(nodes, self._missing, self._led())
         if self._is_cut_off and not was_cut_off:
             logger.warning("node is cut off from its cluster", missing=self._names())

@@ -1,4 +1,4 @@
-"""Asks all members for their facts, at the same time. It needs no leader and no metadata server.
+"""Asks all nodes for their facts, at the same time. It needs no leader and no metadata server.
 
 A node before format 3 does not know the question. It is asked for the state of its processors and
 of its metadata server instead, so that a diagnosis can pace a rolling upgrade.
@@ -23,37 +23,37 @@ TIMEOUT_S: Final = 1.25
 DETAILS_TIMEOUT_S: Final = 5.0
 
 
-async def ask_members(
-    fabric: Fabric, members: Iterable[Node], request: GetFacts
+async def ask_nodes(
+    fabric: Fabric, nodes: Iterable[Node], request: GetFacts
 ) -> list[NodeFacts | Silence]:
-    """One answer or silence for each member. Cancellation-safe."""
-    return await asyncio.gather(*(_ask(fabric, member, request) for member in members))
+    """One answer or silence for each node. Cancellation-safe."""
+    return await asyncio.gather(*(_ask(fabric, node, request) for node in nodes))
 
 
-async def _ask(fabric: Fabric, member: Node, request: GetFacts) -> NodeFacts | Silence:
+async def _ask(fabric: Fabric, node: Node, request: GetFacts) -> NodeFacts | Silence:
     timeout_s = DETAILS_TIMEOUT_S if request.with_details else TIMEOUT_S
     try:
         async with asyncio.timeout(timeout_s):
-            if format_of(member.binary_version) < Feature.FACTS.since:
-                return await _ask_earlier_release(fabric, member)
-            return await fabric.call(member.id, request, NodeFacts, timeout_s=2 * timeout_s)
+            if format_of(node.binary_version) < Feature.FACTS.since:
+                return await _ask_earlier_release(fabric, node)
+            return await fabric.call(node.id, request, NodeFacts, timeout_s=2 * timeout_s)
     except TimeoutError:
-        return Silence(member.name, f"no answer within {timeout_s:g} s")
+        return Silence(node.name, f"no answer within {timeout_s:g} s")
     except NodeDown:
-        return Silence(member.name, "connection refused", is_refused=True)
+        return Silence(node.name, "connection refused", is_refused=True)
     except RpcFailure as failure:
-        return Silence(member.name, failure.message)
+        return Silence(node.name, failure.message)
 
 
-async def _ask_earlier_release(fabric: Fabric, member: Node) -> NodeFacts:
-    state = await fabric.call(member.id, GetNodeState(), NodeState, timeout_s=TIMEOUT_S)
+async def _ask_earlier_release(fabric: Fabric, node: Node) -> NodeFacts:
+    state = await fabric.call(node.id, GetNodeState(), NodeState, timeout_s=TIMEOUT_S)
     vote = None
-    if member.has_role(Role.METADATA_SERVER):
+    if node.has_role(Role.METADATA_SERVER):
         request = MetadataServerStatusRequest()
-        status = await fabric.call(member.id, request, MetadataServerStatus, timeout_s=TIMEOUT_S)
-        vote = vote_of(member.id, status)
+        status = await fabric.call(node.id, request, MetadataServerStatus, timeout_s=TIMEOUT_S)
+        vote = vote_of(node.id, status)
     return NodeFacts(
-        member.name,
+        node.name,
         uptime_ms=state.uptime_s * 1000,
         disk=DiskFacts(is_full=state.disk_is_full),
         vote=vote,

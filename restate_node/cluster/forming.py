@@ -4,8 +4,8 @@
       ▲                                        │
       └──────── pause, ended by news ──────────┘ Wait
 
-Every node answers `Meet` as long as it runs. Members answer with the addresses of the metadata
-servers, so one address of any member is enough.
+Every node answers `Meet` as long as it runs. A node that has joined answers with the addresses of
+the metadata servers, so one address of any such node is enough.
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ class Forming:
         starter = self._starter
         servers: tuple[str, ...] = ()
         if starter.belongs():
-            self._stand(Standing.MEMBER)
+            self._stand(Standing.JOINED)
             servers = self._servers()
         return Introduction(
             self._process, starter.name, starter.address, self._standing, servers, self._changes
@@ -197,10 +197,10 @@ class Forming:
         self._standing = standing
 
     def _servers(self) -> tuple[str, ...]:
-        """The addresses of the metadata servers, members of the store first."""
+        """The addresses of the metadata servers, voters first."""
         nodes = self._cache.nodes.value.with_role(Role.METADATA_SERVER)
-        member = MetadataServerState.MEMBER
-        ordered = sorted(nodes, key=lambda node: node.metadata_server_state is not member)
+        entry = MetadataServerState.MEMBER
+        ordered = sorted(nodes, key=lambda node: node.metadata_server_state is not entry)
         return tuple(node.address for node in ordered[:SERVERS_MAX])
 
     def _on_meet(self, _: Peer, request: Meet, reply: Reply) -> None:

@@ -112,7 +112,7 @@ class Membership:
         self.alive: Watch[frozenset[GenerationalNodeId]] = Watch(frozenset())
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
         self.out_of_reach: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
-        """The members that this node can call neither directly nor through a third node."""
+        """The nodes that this node can call neither directly nor through a third node."""
         self.disks = Watch(DiskVerdicts())
 
     def start(self, tasks: TaskCenter) -> None:
@@ -129,7 +129,7 @@ class Membership:
         nodes = self._nodes.value
         others = set[PlainNodeId]()
         if nodes is not None:
-            others = {node.id for node in nodes.members()} - shared_clocks(nodes, self._me.id)
+            others = {node.id for node in nodes.all_nodes()} - shared_clocks(nodes, self._me.id)
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOCKS_TIMEOUT_S):
                 while not self._clocks.is_settled(others - {self._me.id}):
@@ -185,7 +185,7 @@ class Membership:
         return self._detector.disk_reports()
 
     def broken_links(self) -> tuple[BrokenLink, ...]:
-        """The broken links between living members, those of other nodes included."""
+        """The broken links between living nodes, those of other nodes included."""
         return self._broken_links
 
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
@@ -223,7 +223,7 @@ class Membership:
             timer.cancel()
 
     def _tick(self) -> None:
-        self._follow_members()
+        self._follow_nodes()
         self._detector.own_disk(self._disk_is_full(), self._clock.monotonic())
         self._act(self._detector.tick(*self._now(), self._is_connected))
         has_detours = self._cluster_format.has(Feature.DETOURS)
@@ -245,7 +245,7 @@ class Membership:
         reply(self._detector.answer(*self._now()))
 
     def _receive(self, gossip: Gossip) -> None:
-        self._follow_members()
+        self._follow_nodes()
         now, unix_ms = self._now()
         self._act(self._detector.received(gossip, now))
         node = gossip.sender.node.id
@@ -254,19 +254,19 @@ class Membership:
             self._log_skew(node)
         self._heard.set()
 
-    def _follow_members(self) -> None:
+    def _follow_nodes(self) -> None:
         if self._nodes.revision == self._nodes_revision:
             return
         self._nodes_revision = self._nodes.revision
         nodes = self._nodes.value
         if nodes is not None:
-            lives = [node.current_generation for node in nodes.members()]
+            lives = [node.current_generation for node in nodes.all_nodes()]
             self._shared_clocks = shared_clocks(nodes, self._me.id)
             self._clocks.keep_only(life.id for life in lives)
-            self._act(self._detector.members_changed(lives, *self._now()))
+            self._act(self._detector.nodes_changed(lives, *self._now()))
 
     def _enter(self, phase: Phase) -> None:
-        self._follow_members()
+        self._follow_nodes()
         self._act(self._detector.enter(phase, *self._now()))
 
     def _flush_soon(self) -> None:

@@ -112,8 +112,8 @@ class MetadataCache:
 
     def stores_generation_of(self, node: PlainNodeId) -> int:
         """The newest generation that the stores of that node are known to have seen."""
-        member = self.nodes.value.node(node)
-        return member.stores_generation if member is not None else 0
+        entry = self.nodes.value.node(node)
+        return entry.stores_generation if entry is not None else 0
 
     # ------------------------------------------------------------ objects
 
@@ -161,15 +161,15 @@ class MetadataCache:
         return self._identity
 
     def address_of(self, node: PlainNodeId) -> str | None:
-        member = self.nodes.value.node(node)
-        return member.address if member is not None else None
+        entry = self.nodes.value.node(node)
+        return entry.address if entry is not None else None
 
-    def is_member_address(self, address: str) -> bool:
-        return any(member.address == address for member in self.nodes.value.members())
+    def is_node_address(self, address: str) -> bool:
+        return any(node.address == address for node in self.nodes.value.all_nodes())
 
     def generation_of(self, node: PlainNodeId) -> int:
-        member = self.nodes.value.node(node)
-        return member.current_generation.generation if member is not None else 0
+        entry = self.nodes.value.node(node)
+        return entry.current_generation.generation if entry is not None else 0
 
     def versions(self) -> MetadataVersions:
         return self._versions

@@ -27,14 +27,14 @@ from restate_node.cluster.metadata_errors import AllRefused, MetadataUnavailable
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.metadata import (
-    NOT_MEMBER_TEXT,
     NOT_PROVISIONED_TEXT,
+    NOT_VOTER_TEXT,
     Executed,
     KvReply,
     LeaderHint,
     NotFounded,
     NotLeading,
-    NotMember,
+    NotVoter,
     TryAgain,
     ValueFound,
     VersionFound,
@@ -42,7 +42,7 @@ from restate_node.types.messages.metadata import (
 from restate_node.types.nodes import MetadataServerState, Role
 
 Target = PlainNodeId | str
-"""A member by id, or the node at an address."""
+"""A node by id, or the node at an address."""
 
 HINTS_PER_ROUND_MAX: Final = 8
 
@@ -112,9 +112,9 @@ class Inquiry:
                 self._cluster_exists = True
                 self._note(address, "is not the leader" if leader else "knows no leader")
                 return leader
-            case NotMember(leader):
+            case NotVoter(leader):
                 self._cluster_exists = True
-                self._note(address, NOT_MEMBER_TEXT)
+                self._note(address, NOT_VOTER_TEXT)
                 return leader
             case NotFounded():
                 self._note(address, NOT_PROVISIONED_TEXT, Finding.NOT_FOUNDED)
@@ -212,13 +212,13 @@ class Candidates:
         return [*leader, *self._useful(resolved, known), *known]
 
     def _useful(self, configured: list[Target], known: list[Target]) -> list[Target]:
-        """Leave out configured members without the role if there are known metadata servers."""
+        """Leave out configured nodes without the role if there are known metadata servers."""
         return [
             target for target in configured if isinstance(target, str) or target in known
         ] or configured * (not known)
 
     def _resolve(self, address: str) -> Target:
-        for node in self._cache.nodes.value.members():
+        for node in self._cache.nodes.value.all_nodes():
             if authority(node.address) == authority(address):
                 return node.id
         return address

@@ -101,7 +101,7 @@ class PartitionCalls:
         self._fabric = fabric
         self._patience = patience or CallPatience()
         self._loop = asyncio.get_running_loop()
-        self._rounds: dict[_Round, None] = {}
+        self._rounds: dict[_LeaderRequest, None] = {}
         self._rounds_s = _round_lengths_s(self._patience.round_s)
         self._last_asked: tuple[int, ...] = ()
         self._last_route: _Route = (None, None)
@@ -164,9 +164,9 @@ class PartitionCalls:
         while True:
             partition, leader = self._route(partition_key)
             if partition is None or leader is None:
-                tries.failed(_nobody(partition and partition.id))
+                tries.failed(_no_leader(partition and partition.id))
             else:
-                round_ = _Round(partition.id, leader, loop.create_future())
+                round_ = _LeaderRequest(partition.id, leader, loop.create_future())
                 timeout_s = next(self._rounds_s) if waits else patience.answer_s
                 message = request(partition.id)
                 self._fabric.submit(leader, message, round_.answer, timeout_s=timeout_s)
@@ -218,7 +218,7 @@ class PartitionCalls:
                 text = f"{round_.leader} no longer leads partition {round_.partition}"
                 round_.answer(RpcFailure(RpcCode.CONNECTION_LOST, text))
 
-    def _leads(self, round_: _Round) -> bool:
+    def _leads(self, round_: _LeaderRequest) -> bool:
         return self._leader_of(round_.partition) == round_.leader
 
     def _route(self, partition_key: int) -> _Route:
@@ -238,7 +238,7 @@ class PartitionCalls:
         return leadership.node
 
 
-class _Round(msgspec.Struct, eq=False):
+class _LeaderRequest(msgspec.Struct, eq=False):
     """One request to one leader."""
 
     partition: PartitionId
@@ -290,7 +290,7 @@ def _failure_of(reply: msgspec.Struct | RpcFailure) -> RpcFailure:
     return RpcFailure(RpcCode.MALFORMED, f"answered with {type(reply).__name__}")
 
 
-def _nobody(partition: PartitionId | None) -> str:
+def _no_leader(partition: PartitionId | None) -> str:
     if partition is None:
         return "the cluster is not provisioned yet"
     return f"partition {partition} has no leader"

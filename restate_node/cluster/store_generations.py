@@ -18,7 +18,7 @@ are known only to nodes that are down.
 Partition stores need no number of their own: they read what they lack from the log.
 
 `node.generations` writes the numbers. The log server and the metadata server each ask before they
-serve, and the metadata server also before each message of another member.
+serve, and the metadata server also before each message of another voter.
 """
 
 from __future__ import annotations

@@ -27,13 +27,13 @@ def parse_node(text: str) -> PlainNodeId:
 def known_nodes(
     wanted: Sequence[PlainNodeId], configuration: NodesConfiguration
 ) -> tuple[Node, ...]:
-    """The members with these ids. Raises CtlError for an unknown id."""
+    """The nodes with these ids. Raises CtlError for an unknown id."""
     found: list[Node] = []
     for node_id in wanted:
         node = configuration.node(node_id)
         if node is None:
-            members = ", ".join(plain_text(member.id) for member in configuration.members())
-            raise CtlError(f"{plain_text(node_id)} was not found in the cluster: it has {members}")
+            nodes = ", ".join(plain_text(entry.id) for entry in configuration.all_nodes())
+            raise CtlError(f"{plain_text(node_id)} was not found in the cluster: it has {nodes}")
         found.append(node)
     return tuple(found)
 

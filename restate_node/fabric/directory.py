@@ -25,8 +25,8 @@ class Directory(Protocol):
         """The advertised address. None for an unknown or removed node."""
         ...
 
-    def is_member_address(self, address: str) -> bool:
-        """Whether a member advertises this address."""
+    def is_node_address(self, address: str) -> bool:
+        """Whether a node advertises this address."""
         ...
 
     def generation_of(self, node: PlainNodeId) -> int:

@@ -156,10 +156,10 @@ class Fabric:
         self._pool.drop(node, reason)
 
     def greet_again(self) -> None:
-        """Renew all connections, because this node has become a member.
+        """Renew all connections, because this node has joined the cluster.
 
         Both sides keep the identities of the handshake for as long as a connection lasts. So on
-        connections from before the join, other nodes would still refuse requests that only members
+        connections from before the join, other nodes would still refuse requests that only peers
         may send.
         """
         self._pool.greet_again("the node has joined")

@@ -18,7 +18,7 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 
 Asked = TypeVar("Asked", bound=PlainNodeId | str)
-"""A member by id, or any node by address."""
+"""A node by id, or any node by address."""
 
 
 def ask_each(

@@ -47,14 +47,14 @@ BACKOFF: Final = Backoff(first_s=0.02, longest_s=1.0)
 REROUTED: Final = "the route has changed"
 
 Destination = PlainNodeId | str
-"""A member by id, or any node by address."""
+"""A node by id, or any node by address."""
 
 
 _WaitingCall = tuple[msgspec.Struct, PendingCall]
 
 
 @dataclass(slots=True)
-class _Link:
+class _PooledLink:
     connection: OutgoingConnection | None = None
     connecting: asyncio.Task[OutgoingConnection | RpcFailure] | None = None
     through: Destination | None = None
@@ -90,7 +90,7 @@ class LinkPool:
         self._secret = secret
         self._opening_timeout_s = opening_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._links = defaultdict[tuple[Destination, Swimlane], _Link](_Link)
+        self._links = defaultdict[tuple[Destination, Swimlane], _PooledLink](_PooledLink)
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
         self._detours: Mapping[PlainNodeId, PlainNodeId] = {}
@@ -181,7 +181,7 @@ class LinkPool:
                 link.connection.close(reason)
         self._links.clear()
 
-    def _connect(self, destination: Destination, lane: Swimlane, link: _Link) -> None:
+    def _connect(self, destination: Destination, lane: Swimlane, link: _PooledLink) -> None:
         if link.connecting:
             return
         link.through = self._third_node(destination, lane)
@@ -195,7 +195,9 @@ class LinkPool:
             return None
         return self._detours.get(destination)
 
-    def _connected(self, link: _Link, task: asyncio.Task[OutgoingConnection | RpcFailure]) -> None:
+    def _connected(
+        self, link: _PooledLink, task: asyncio.Task[OutgoingConnection | RpcFailure]
+    ) -> None:
         """The result of connecting. This is a callback, because a task that is cancelled before it
         starts runs no code.
         """
@@ -219,7 +221,7 @@ class LinkPool:
             for request, call in waiting:
                 result.submit(request, call)
 
-    def _expire(self, link: _Link) -> None:
+    def _expire(self, link: _PooledLink) -> None:
         """Fail the waiting calls whose deadline has passed. They were never sent."""
         now = self._loop.time()
         expired = [call for _, call in link.waiting if call.deadline <= now]
@@ -231,7 +233,7 @@ class LinkPool:
             link.sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
 
     async def _open_link(
-        self, destination: Destination, lane: Swimlane, link: _Link
+        self, destination: Destination, lane: Swimlane, link: _PooledLink
     ) -> OutgoingConnection | RpcFailure:
         """Return a failure instead of raising it. Cancellation closes the connection."""
         try:
@@ -257,7 +259,7 @@ class LinkPool:
         else:
             address, expected = self._directory.address_of(destination), destination
             if address is None:
-                raise RpcFailure(RpcCode.UNKNOWN_NODE, f"N{destination} is not a member")
+                raise RpcFailure(RpcCode.UNKNOWN_NODE, f"N{destination} is not in the cluster")
         connection = OutgoingConnection(
             self._directory, expected, self._encoding, self._secret, self._rng
         )
@@ -277,7 +279,7 @@ class LinkPool:
         except RpcFailure as failure:
             raise Unreachable(f"no relay through {_text(through)}: {failure.message}") from None
 
-    def _back_off(self, link: _Link, failure: RpcFailure) -> None:
+    def _back_off(self, link: _PooledLink, failure: RpcFailure) -> None:
         link.blocked_until = self._loop.time() + BACKOFF.pause_s(link.failures, self._rng)
         link.failures += 1
         link.last_failure = failure
@@ -287,7 +289,7 @@ class LinkPool:
         self._loop.call_soon(on_reply, type(failure)(failure.code, failure.message))
 
 
-def _abandon(link: _Link) -> list[_WaitingCall]:
+def _abandon(link: _PooledLink) -> list[_WaitingCall]:
     """End a link. Returns the calls that it has not sent."""
     link.is_abandoned = True
     if link.connection is not None:

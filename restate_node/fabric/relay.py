@@ -9,7 +9,7 @@ Caller and target shake hands with each other, so they check cluster, generation
 direct connection. TLS protects each of the two connections. Frames keep their order, and when one
 connection ends, so does the other. To both ends a relay is therefore one ordinary connection.
 
-Only a peer that has passed the handshake gets a relay, and only to the address of a member. The
+Only a peer that has passed the handshake gets a relay, and only to the address of a node. The
 connection to the target is always direct, so relays form no chains or circles.
 
 `fabric.pool` asks for relays, and `protocol.gossip.links` decides when.
@@ -92,8 +92,8 @@ class Relays:
 
     def open(self, caller: FrameConnection, request: OpenRelay, reply: Reply) -> Relay | None:
         """The relay that gets all further frames of the caller. None if the request is refused."""
-        if not self._directory.is_member_address(request.address):
-            reply(RpcFailure(RpcCode.FORBIDDEN, f"no member has the address {request.address}"))
+        if not self._directory.is_node_address(request.address):
+            reply(RpcFailure(RpcCode.FORBIDDEN, f"no node has the address {request.address}"))
             return None
         if len(self._opened) >= RELAYS_MAX:
             reply(RpcFailure(RpcCode.OVERLOADED, "too many relays"))

@@ -40,12 +40,12 @@ DRAIN_PAUSE_S: Final = 0.02
 
 
 class OffsetsChanged(Exception):
-    """The offsets of a partition may mean other records now. The member must join again."""
+    """The offsets of a partition may mean other records now. The consumer must join again."""
 
 
 @dataclass(frozen=True, slots=True)
 class FeedContext:
-    """What all partitions of a member use."""
+    """What all partitions of a consumer use."""
 
     consumer: Consumer
     cluster: Cluster

@@ -1,10 +1,10 @@
-"""Consumes Kafka topics as a member of a group, and pushes their records to a cluster.
+"""Consumes Kafka topics in a consumer group, and pushes their records to a cluster.
 
     poll ─▶ inboxes ─▶ are the topics still the same? ─▶ open new partitions ─▶ their feeds
 
-Each Kafka partition is one producer, whose id is the same in every member of the group, and Kafka's
+Each Kafka partition is one producer, whose id is the same in every consumer, and Kafka's
 offsets are its offsets. `ingest.opening` checks that they still mean the same records. Whenever
-that comes into doubt, the member delivers what it has taken, leaves the group and joins again,
+that comes into doubt, the consumer delivers what it has taken, leaves the group and joins again,
 which repeats the check.
 
 librdkafka does its input and output in threads of its own. It calls back only within `poll` and
@@ -31,7 +31,7 @@ from restate_node.runtime.tasks import task_group
 logger = structlog.get_logger(__name__)
 
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The limit for all partitions. Above it, the member takes no records."""
+"""The limit for all partitions. Above it, the consumer takes no records."""
 RECORDS_PER_TURN_MAX: Final = 500
 IDLE_PAUSE_S: Final = 0.04
 TOPICS_AGE_S_MAX: Final = 0.2
@@ -78,12 +78,12 @@ async def consume(subscription: Subscription, cluster: Cluster) -> None:
     if missing := sorted(subscription.routes.keys() - topics):
         raise CannotIngest(f"Kafka has no topic {missing[0]!r} for this client: create it first")
     while True:
-        reason = await _Member(subscription, properties, cluster, topics).run()
+        reason = await _GroupConsumer(subscription, properties, cluster, topics).run()
         logger.warning("joining the group again", reason=reason)
         await asyncio.sleep(REJOIN_PAUSE_S)
 
 
-class _Member:
+class _GroupConsumer:
     """One membership in the consumer group. Its clients are new, so they know no former topic."""
 
     def __init__(
@@ -109,7 +109,7 @@ class _Member:
             consumer = Consumer({**self._properties, "error_cb": self._note_error})
             try:
                 reason = await self._consume_until_doubt(consumer, group)
-                # The next check must see all that this member has sent.
+                # The next check must see all that this consumer has sent.
                 for feed in self._feeds.values():
                     await feed.drained()
                     feed.forget_offset()
@@ -186,7 +186,7 @@ class _Member:
         openings = await context.opener.open(new, topics)
         seeks = {p: one.seek_to for p, one in openings.items() if one.seek_to is not None}
         if seeks:
-            # Commit first: once the cluster knows a series, members trust the group's offset.
+            # Commit first: once the cluster knows a series, consumers trust the group's offset.
             _commit(context.consumer, [partition.at(offset) for partition, offset in seeks.items()])
         for partition, offset in seeks.items():
             context.consumer.seek(partition.at(offset))
@@ -236,7 +236,7 @@ class _Member:
 
 
 def _commit(consumer: Consumer, offsets: list[TopicPartition]) -> None:
-    """Raises KafkaException, also if this member no longer owns the partitions."""
+    """Raises KafkaException, also if this consumer no longer owns the partitions."""
     for each in consumer.commit(offsets=offsets, asynchronous=False):
         if each.error is not None:
             raise KafkaException(each.error)

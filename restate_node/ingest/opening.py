@@ -14,7 +14,7 @@ import structlog
 
 from restate_node.ingest.brokers import Brokers, Partition, Topic
 from restate_node.ingest.cluster import CannotIngest, Cluster
-from restate_node.ingest.series import Bookmark, Delivered, Series, Verdict, decide
+from restate_node.ingest.series import Bookmark, Delivered, Relation, Series, decide
 
 logger = structlog.get_logger(__name__)
 
@@ -31,7 +31,7 @@ class Opening:
 
 
 class Opener:
-    """Opens partitions for one member of the group."""
+    """Opens partitions for one consumer of the group."""
 
     def __init__(
         self,
@@ -63,14 +63,14 @@ class Opener:
         offsets = await self._brokers.group_offsets(delivered)
         oldest = await self._brokers.oldest_offsets(delivered)
         found = await self._brokers.records_from({p: last.offset for p, last in delivered.items()})
-        undecided: dict[Partition, Verdict] = {}
+        undecided: dict[Partition, Relation] = {}
         for partition, last in delivered.items():
             offset, following = offsets.get(partition), last.series_number + 1
             verdict = decide(last, topics[partition.topic].id, found[partition], offset is not None)
-            if verdict is Verdict.SAME_LOG:
+            if verdict is Relation.SAME_LOG:
                 openings[partition] = Opening(last.series)
                 _report_removed(partition, max(offset or 0, last.offset + 1), oldest[partition])
-            elif verdict is Verdict.NEW_TOPIC:
+            elif verdict is Relation.NEW_TOPIC:
                 logger.warning("topic was created again", partition=str(partition))
                 openings[partition] = Opening(Series(following), oldest[partition])
             elif (first := self._new_from.get(partition)) is not None:
@@ -102,7 +102,7 @@ class Opener:
 
     async def _advice(
         self,
-        undecided: Mapping[Partition, Verdict],
+        undecided: Mapping[Partition, Relation],
         delivered: Mapping[Partition, Delivered],
         oldest: Mapping[Partition, int],
     ) -> str:
@@ -116,7 +116,7 @@ class Opener:
         options = " ".join(f"--new-from {p}={offset}" for p, offset in firsts.items())
         partition = next(iter(firsts))
         last = f"{partition} was delivered up to offset {delivered[partition].offset}"
-        if undecided[partition] is Verdict.UNCERTAIN:
+        if undecided[partition] is Relation.UNCERTAIN:
             return (
                 f"{last}, but the group has no offset. If the topic is the same, reset the group's "
                 f"offsets to the earliest; if it was created again, start once with {options}"

@@ -6,7 +6,7 @@ again, when a broker loses its data, and when a new leader lacks the end of the 
 the group may be lost in the same event, so only the cluster can remember what it got:
 
     each record ─ Bookmark ─▶ the cluster keeps that of the last record
-                                   │ before a member sends anything
+                                   │ before a consumer sends anything
     the record at that offset ─▶ decide ─┬▶ the same record: continue the series
                                          ├▶ another topic: begin the next series
                                          └▶ the same topic, another record: an operator decides
@@ -84,7 +84,7 @@ class Found:
         return self.checksum is None
 
 
-class Verdict(Enum):
+class Relation(Enum):
     """How a partition relates to the records that the cluster has from it."""
 
     SAME_LOG = auto()
@@ -96,15 +96,15 @@ class Verdict(Enum):
     """There is no bookmark, and the group has no offset, as after the deletion of a topic."""
 
 
-def decide(delivered: Delivered, topic_id: int, found: Found, has_group_offset: bool) -> Verdict:
+def decide(delivered: Delivered, topic_id: int, found: Found, has_group_offset: bool) -> Relation:
     """`found` is the first record from the delivered offset on, or else the end."""
     offset, bookmark = delivered.offset, delivered.bookmark
     if bookmark and found == Found(offset, bookmark.timestamp_ms, bookmark.checksum):
-        return Verdict.SAME_LOG
+        return Relation.SAME_LOG
     if delivered.topic_id != topic_id and NO_TOPIC_ID not in (delivered.topic_id, topic_id):
-        return Verdict.NEW_TOPIC
+        return Relation.NEW_TOPIC
     # Retention or compaction has removed the record. The cluster drops nothing that follows it.
     is_removed = found.offset > offset
     if not is_removed and (bookmark or found.is_end):
-        return Verdict.REWRITTEN
-    return Verdict.SAME_LOG if bookmark or has_group_offset else Verdict.UNCERTAIN
+        return Relation.REWRITTEN
+    return Relation.SAME_LOG if bookmark or has_group_offset else Relation.UNCERTAIN

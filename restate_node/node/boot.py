@@ -1,6 +1,6 @@
-"""Makes a started process a member of a cluster: it finds or provisions the cluster, then joins it.
+"""Makes a started process a node of a cluster: it finds or provisions the cluster, then joins it.
 
-    look ──Join───▶ enter the nodes configuration ──▶ member N1:2
+    look ──Join───▶ enter the nodes configuration ──▶ node N1:2
       ▲ │ └Found──▶ provision, on this node's own metadata server ─┐
       │ └─Wait                                                     │
       └────┴───────────────────────────────────────────────────────┘
@@ -161,7 +161,7 @@ async def write_first(client: MetadataClient, key: str, blob: bytes) -> bool:
             return True
 
 
-async def become_member(context: BootContext) -> GenerationalNodeId:
+async def enter_cluster(context: BootContext) -> GenerationalNodeId:
     """Find or provision the cluster, and join it. Raises BootError, ForeignCluster, StoreError."""
     limit_ms = context.options.initialization_timeout_ms
     limit = asyncio.timeout(None if limit_ms is None else limit_ms / 1000)
@@ -250,8 +250,8 @@ async def _join_once(context: BootContext) -> GenerationalNodeId:
 
 
 def _check_still_mine(configuration: NodesConfiguration, me: GenerationalNodeId) -> None:
-    member = configuration.node(me.id)
-    if member is None or member.current_generation != me:
+    node = configuration.node(me.id)
+    if node is None or node.current_generation != me:
         raise BootError(
             f"another process joined as {me.id} at the same time: "
             "give one of them another node-name and base-dir"

@@ -36,7 +36,7 @@ overloaded does not blame its disk."""
 
 
 class DiskMonitor:
-    """One for each member of a cluster."""
+    """One for each node of a cluster."""
 
     def __init__(self, node: BareNode, membership: Membership) -> None:
         self._node = node
@@ -89,9 +89,9 @@ class DiskMonitor:
             await asyncio.sleep(PROBE_INTERVAL_S - waited_s)
 
     def _peers(self) -> list[PlainNodeId]:
-        """The members on other hosts. Those on this host share its disk."""
+        """The nodes on other hosts. Those on this host share its disk."""
         host = host_of(str(self._node.options.node_name))
-        return [node.id for node in self._node.cache.nodes.value.members() if node.host != host]
+        return [node.id for node in self._node.cache.nodes.value.all_nodes() if node.host != host]
 
     def _publish(self, probe_s: float, store_wait_s: float) -> None:
         reports, before = self._membership.disk_reports(), self.report

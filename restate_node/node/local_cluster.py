@@ -36,7 +36,7 @@ LAST_WORDS_BYTES_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class LocalNode:
     """One node to start: its command, addresses and log file."""
 
     name: str
@@ -47,26 +47,26 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Child:
-    """A member that was started."""
+    """A node that was started."""
 
-    member: Member
+    node: LocalNode
     process: subprocess.Popen[bytes]
 
 
-def members(config_directory: Path, base_directory: Path) -> list[Member]:
-    """One member for each `*.toml`; ConfigError when there is none, or one is wrong."""
+def local_nodes(config_directory: Path, base_directory: Path) -> list[LocalNode]:
+    """One node for each `*.toml`; ConfigError when there is none, or one is wrong."""
     paths = sorted(config_directory.glob("*.toml"))
     if not paths:
         raise ConfigError(f"no *.toml in {config_directory}: name the directory with --config")
-    return [_member(path, base_directory) for path in paths]
+    return [_local_node(path, base_directory) for path in paths]
 
 
-def _member(path: Path, base_directory: Path) -> Member:
+def _local_node(path: Path, base_directory: Path) -> LocalNode:
     arguments = ("--config", str(path), "--base-dir", str(base_directory))
     options = load_config(arguments, os.environ, lambda name: Path(name).read_text("utf-8")).options
     command = (sys.executable, "-m", "restate_node.node", *arguments)
     log = base_directory / f"{options.node_name}.log"
-    return Member(str(options.node_name), command, _addresses(options), log)
+    return LocalNode(str(options.node_name), command, _addresses(options), log)
 
 
 def _addresses(options: NodeOptions) -> str:
@@ -76,16 +76,16 @@ def _addresses(options: NodeOptions) -> str:
     return "  ".join(shown)
 
 
-def start(wanted: Sequence[Member]) -> list[Child]:
+def start(wanted: Sequence[LocalNode]) -> list[Child]:
     """Start the nodes, and append their output to their log files."""
     children: list[Child] = []
-    for member in wanted:
-        member.log.parent.mkdir(parents=True, exist_ok=True)
-        with member.log.open("ab") as log:
+    for node in wanted:
+        node.log.parent.mkdir(parents=True, exist_ok=True)
+        with node.log.open("ab") as log:
             process = subprocess.Popen(
-                member.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                node.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        children.append(Child(member, process))
+        children.append(Child(node, process))
     return children
 
 
@@ -112,7 +112,7 @@ def stop(children: Sequence[Child], within_s: float = STOP_WITHIN_S) -> None:
         try:
             child.process.wait(within_s)
         except subprocess.TimeoutExpired:
-            print(f"{child.member.name} does not stop: killing process {child.process.pid}")
+            print(f"{child.node.name} does not stop: killing process {child.process.pid}")
             child.process.kill()
             child.process.wait()
 
@@ -121,8 +121,8 @@ def ending(child: Child) -> str:
     """How a child ended, and what to do about it."""
     code = child.process.returncode
     how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with code {code}"
-    again = " ".join(child.member.command)
-    return f"{child.member.name} {how} {_last_words(child.member.log)}\n  again: {again}"
+    again = " ".join(child.node.command)
+    return f"{child.node.name} {how} {_last_words(child.node.log)}\n  again: {again}"
 
 
 def _last_words(log: Path) -> str:
@@ -138,7 +138,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print_any_text()
     given = _parser().parse_args(arguments)
     try:
-        wanted = members(Path(given.config), Path(given.base_dir))
+        wanted = local_nodes(Path(given.config), Path(given.base_dir))
     except ConfigError as error:
         print(f"local cluster: {error}", file=sys.stderr)
         return 1
@@ -147,8 +147,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         children = start(wanted)
         for child in children:
-            member = child.member
-            print(f"{member.name}  pid {child.process.pid}  {member.addresses}  {member.log}")
+            node = child.node
+            print(f"{node.name}  pid {child.process.pid}  {node.addresses}  {node.log}")
         print("Ctrl-C stops them; kill -9 <pid> ends one of them the hard way.", flush=True)
         watch(children, lambda child: print(ending(child), flush=True))
     except KeyboardInterrupt:

@@ -56,7 +56,7 @@ from restate_node.roles.admin.sql.engine import has_sql_packages
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.roles.log_server.start import CannotStart
-from restate_node.roles.metadata_server.member import WrongStorage
+from restate_node.roles.metadata_server.participant import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, OpenObjects, StoreError

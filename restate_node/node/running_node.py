@@ -69,7 +69,7 @@ class AdminParts:
 
 @dataclass(frozen=True, slots=True)
 class RunningNode:
-    """The parts of a member of the cluster."""
+    """The parts of a node of the cluster."""
 
     membership: Membership
     calls: PartitionCalls

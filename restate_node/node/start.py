@@ -27,9 +27,9 @@ from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node import failing_disk, start_roles
 from restate_node.node.bare_node import BareNode
-from restate_node.node.boot import BootContext, become_member, complete, default_configuration
+from restate_node.node.boot import BootContext, complete, default_configuration, enter_cluster
 from restate_node.node.disk_monitor import DiskMonitor
-from restate_node.node.marker import MarkerOfMember
+from restate_node.node.marker import MarkerOfNode
 from restate_node.node.restoring import Restorer
 from restate_node.node.running_node import (
     LogParts,
@@ -81,7 +81,7 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
 
 
 async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
-    """Become a member, and read the metadata. If a crash interrupted provisioning, complete it."""
+    """Join the cluster, and read the metadata. If a crash interrupted provisioning, complete it."""
     options, ports = node.options, node.ports
     context = BootContext(
         options,
@@ -94,13 +94,13 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
     )
     is_new = not node.belongs_to_cluster()
     looking = restorer.begin()
-    me = await become_member(context)
+    me = await enter_cluster(context)
     if looking is not None:
         looking.cancel()
     node.fabric.greet_again()
     structlog.contextvars.bind_contextvars(node=str(me))
     name = str(options.node_name)
-    marker = MarkerOfMember(ports.disk, options.cluster_name, name, node.cache.fingerprint)
+    marker = MarkerOfNode(ports.disk, options.cluster_name, name, node.cache.fingerprint)
     await marker.write(node.cluster_format())
     node.tasks.spawn(TaskKind.METADATA_SYNC, "data format", _follow_format(node, marker))
     await node.sync.refresh()
@@ -112,9 +112,9 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
     return me
 
 
-async def _follow_format(node: BareNode, marker: MarkerOfMember) -> None:
+async def _follow_format(node: BareNode, marker: MarkerOfNode) -> None:
     """Raise the format in the marker when the cluster begins to write a new one, which happens
-    when its last member is upgraded.
+    when its last node is upgraded.
     """
     while True:
         revision = node.cache.nodes.revision

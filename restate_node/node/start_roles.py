@@ -284,8 +284,8 @@ async def _ask_node(node: BareNode, other: PlainNodeId) -> NodeState:
 
 
 def _count_workers(node: BareNode) -> int:
-    members = node.cache.nodes.value.members()
-    return sum(Role.WORKER in member.roles for member in members)
+    nodes = node.cache.nodes.value.all_nodes()
+    return sum(Role.WORKER in entry.roles for entry in nodes)
 
 
 def _log_damage(opened: OpenLogServer | None) -> str | None:

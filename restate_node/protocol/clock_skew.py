@@ -72,9 +72,9 @@ class ClockSkews:
         self._reported[node] = ahead_ms if abs(ahead_ms) > self._threshold_ms else 0
         return True
 
-    def keep_only(self, members: Iterable[PlainNodeId]) -> None:
-        """Forget the clocks of former members."""
-        for node in self._origins.keys() - set(members):
+    def keep_only(self, nodes: Iterable[PlainNodeId]) -> None:
+        """Forget the clocks of former nodes."""
+        for node in self._origins.keys() - set(nodes):
             for known in (self._highest, self._origins, self._reported):
                 known.pop(node, None)
 
@@ -120,7 +120,7 @@ def shared_clocks(nodes: NodesConfiguration, me: PlainNodeId) -> frozenset[Plain
     own = nodes.node(me)
     return frozenset(
         node.id
-        for node in nodes.members()
+        for node in nodes.all_nodes()
         if node.id != me and (node.host != node.name or (own and node.host == own.host))
     )
 

@@ -1,8 +1,8 @@
-"""Decides which formats a node may write while the members run different releases.
+"""Decides which formats a node may write while the nodes run different releases.
 
 During a rolling upgrade, nodes of two releases read the same logs, messages and metadata. All nodes
 must understand what one node writes. So each change of a format has a number here, and a node
-writes the new form only when all members know it:
+writes the new form only when all nodes know it:
 
     N1  0.2.0+format.2 ┐
     N2  0.2.0+format.2 ├─▶ has(Feature.SCOPES) is false
@@ -28,7 +28,7 @@ These contain their format, so that a release that does not know it stops and ch
     snapshot            the version in its manifest, taken from the store
     log store           its marker (`types.log.storage_marker`)
     data directory      the marker, see `node.marker`
-    cluster             the versions of its members, see `protocol.joining`
+    cluster             the versions of its nodes, see `protocol.joining`
 
 The first three have the lowest format that can express them. So a cluster can go back to release
 0.1.0, which does not check the last three, while nothing has needed a newer format.
@@ -54,13 +54,13 @@ def binary_version_of(release: str) -> str:
 
 
 def cluster_format(nodes: NodesConfiguration) -> int:
-    """The highest format that all members understand, those that are down included."""
-    known = [format_of(node.binary_version) for node in nodes.members()]
+    """The highest format that all nodes understand, those that are down included."""
+    known = [format_of(node.binary_version) for node in nodes.all_nodes()]
     return min(known, default=int(Format.FIRST))
 
 
 class ClusterFormat:
-    """The format that all members understand at the moment. By default the highest one."""
+    """The format that all nodes understand at the moment. By default the highest one."""
 
     def __init__(self, number: Callable[[], int] = lambda: HIGHEST_FORMAT) -> None:
         self._number = number
@@ -90,4 +90,4 @@ class FormatNow(ClusterFormat):
 
 
 ALL_FEATURES: Final = ClusterFormat()
-"""A cluster whose members all run this release."""
+"""A cluster whose nodes all run this release."""

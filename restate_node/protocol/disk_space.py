@@ -42,7 +42,7 @@ def room_needed(reserved_bytes: int, *, had_room: bool) -> int:
 def disks_blocking_log(
     params: ReplicatedParams, nodes: NodesConfiguration, full: Collection[PlainNodeId]
 ) -> frozenset[PlainNodeId]:
-    """The members of a nodeset with full disks, if the others cannot store a record."""
+    """The nodes of a nodeset with full disks, if the others cannot store a record."""
     nodeset = frozenset(params.nodeset)
     others = nodeset.difference(full)
     can_write = NodesetChecker(nodeset, nodes, params.replication).write_quorum(others)

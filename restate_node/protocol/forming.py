@@ -17,8 +17,8 @@ precedence or gives way.
 
 A node that does not answer may have founded a cluster before it went down. A candidate waits for it
 
-    without limit     if its address stands before the candidate's own in the configured list
-    ABSENT_AFTER_S    if it stands behind: the first node of the list may start alone
+    without limit     if its address comes before the candidate's own in the configured list
+    ABSENT_AFTER_S    if it comes after it: the first node of the list may start alone
     ABSENT_AFTER_S    if it was a candidate when it was last heard of
     without limit     if it was founding a cluster then, or belonged to one
 
@@ -124,9 +124,9 @@ Verdict: TypeAlias = Join | Claim | Found | Wait | WrongCluster
 def decide(look: Look) -> Verdict:
     """Decide what to do after a round."""
     answers = [each.answer for each in look.asked if each.answer is not None]
-    members = [who for who in answers if who.standing is Standing.MEMBER]
-    if members or look.me.standing is Standing.MEMBER:
-        servers = [address for who in members for address in who.servers or (who.address,)]
+    nodes = [who for who in answers if who.standing is Standing.JOINED]
+    if nodes or look.me.standing is Standing.JOINED:
+        servers = [address for who in nodes for address in who.servers or (who.address,)]
         return Join(tuple(dict.fromkeys(servers)))
     if look.asked and all(each.is_foreign for each in look.asked):
         return WrongCluster(f"{look.asked[0].address}: {look.asked[0].problem}")

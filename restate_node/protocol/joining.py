@@ -1,7 +1,7 @@
-"""How a node becomes a member, and what a new cluster starts with.
+"""How a node joins a cluster, and what a new cluster starts with.
 
-The name identifies a member. A process that starts with a known name becomes the next generation of
-that member; a process with a new name gets the next free id. Ids are never used twice: a removed
+The name identifies a node. A process that starts with a known name becomes the next generation of
+that node; a process with a new name gets the next free id. Ids are never used twice: a removed
 node leaves a tombstone.
 
     found    an empty metadata store  ─▶ nodes configuration with the founder, logs, partition table
@@ -35,7 +35,7 @@ FIRST_VERSION = Version(1)
 
 @dataclass(frozen=True, slots=True)
 class JoiningProcess:
-    """A process that wants to become a member."""
+    """A process that wants to join."""
 
     name: str
     address: str
@@ -121,8 +121,8 @@ def join(
 
 
 def _too_new(configuration: NodesConfiguration) -> str | None:
-    """Why this release cannot join: all members write a format that it cannot read."""
-    releases = (node.binary_version or "" for node in configuration.members())
+    """Why this release cannot join: all nodes write a format that it cannot read."""
+    releases = (node.binary_version or "" for node in configuration.all_nodes())
     release = min(releases, key=format_of, default="").partition("+")[0]
     reason = objection(cluster_format(configuration), release)
     return reason and f"the cluster '{configuration.cluster_name}' has {reason}"

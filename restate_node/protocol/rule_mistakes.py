@@ -48,9 +48,6 @@ def mistake_in(rule: Mapping[str, object]) -> str | None:
     return None
 
 
-slip_in = mistake_in  # its name in 0.3.0
-
-
 def allows_nothing(rule: Mapping[str, object]) -> bool:
     """Whether the JSON of a rule has a limit below 1, as if its author wanted to stop all calls."""
     limits = _fields(rule.get("limits"))

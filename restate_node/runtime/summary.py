@@ -37,7 +37,7 @@ class Distribution(NamedTuple):
     """One for each of `QUANTILES`, or none."""
 
 
-class _Window:
+class _RecentValues:
     """The values of `WINDOW_S`."""
 
     __slots__ = ("buckets", "highest")
@@ -65,7 +65,7 @@ class Summary:
         self._pending: list[float] = []
         self._events = 0
         self._total = 0.0
-        self._windows = deque([_Window()], WINDOWS)
+        self._windows = deque([_RecentValues()], WINDOWS)
 
     def observe(self, value: float) -> None:
         """Add a value, which MUST NOT be negative."""
@@ -76,7 +76,7 @@ class Summary:
     def age(self) -> None:
         """Begin a window, and drop the oldest."""
         self._settle()
-        self._windows.append(_Window())
+        self._windows.append(_RecentValues())
 
     def read(self) -> Distribution:
         """The quantiles are 0 if the windows are empty."""

@@ -154,7 +154,7 @@ def events_of(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
 Configuration: TypeAlias = tuple[Value, int]
 """State, and a bit per open operation that has taken effect."""
 
-Attempt: TypeAlias = tuple[Value, int, "Outcome | None"]
+Attempt: TypeAlias = tuple[Value, int, "StateAfter | None"]
 """An incomplete configuration. The last part is the state before the last effect, if that was of an
 unanswered operation and no other operation has observed it yet."""
 
@@ -219,7 +219,7 @@ class Search:
             unanswered = operation.returned_at is None
             if outcome is None or (unanswered and outcome.state == state):
                 continue
-            next_before = Outcome(state) if unanswered else None
+            next_before = StateAfter(state) if unanswered else None
             followers.append((outcome.state, done | 1 << index, next_before))
         return followers
 
@@ -250,30 +250,30 @@ class Search:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class StateAfter:
     """The state after an operation."""
 
     state: Value
 
 
-def step(state: Value, operation: Operation) -> Outcome | None:
+def step(state: Value, operation: Operation) -> StateAfter | None:
     """What an operation does to a register; None when its client saw another result."""
     known = operation.returned_at is not None
     match operation.request:
         case Write(value):
-            return Outcome(value)
+            return StateAfter(value)
         case Read():
-            return Outcome(state) if not known or operation.result == state else None
+            return StateAfter(state) if not known or operation.result == state else None
         case CompareAndSwap(expected, value):
             swaps = state == expected
             if known and bool(operation.result) is not swaps:
                 return None
-            return Outcome(value if swaps else state)
+            return StateAfter(value if swaps else state)
         case _:
             assert_never(operation.request)
 
 
-def observes(operation: Operation, before: Outcome) -> bool:
+def observes(operation: Operation, before: StateAfter) -> bool:
     """Whether an operation needs the effect just tried: its result is wrong without."""
     if isinstance(operation.request, Write):
         return False

@@ -4,7 +4,7 @@ A cluster accepts requests before it is complete. Its metadata servers join one 
 While there are two of them, the loss of one removes the majority. So a test gets its cluster when
 these conditions hold:
 
-    metadata     every node is a member of the metadata cluster, and every node knows that
+    metadata     every node is a voter, and every node knows that
     logs         every log server accepts records, so that a new loglet finds enough of them
     partitions   every partition has a second replica that is up to date
 
@@ -29,24 +29,24 @@ def survives_any_kill(nodes: Sequence[Node], partitions: int) -> bool:
     if len(nodes) == 1:
         return True
     return (
-        all(map(_is_metadata_member, nodes))
+        all(map(_is_voter, nodes))
         and all(_knows_complete(node, len(nodes)) for node in nodes)
         and _has_replicas(nodes, partitions)
     )
 
 
-def _is_metadata_member(node: Node) -> bool:
+def _is_voter(node: Node) -> bool:
     server = node.metadata_server
     return server is not None and server.phase is MetadataServerPhase.MEMBER
 
 
 def _knows_complete(node: Node, count: int) -> bool:
-    members = node.cache.nodes.value.members()
-    return len(members) == count and all(
-        member.metadata_server_state is MetadataServerState.MEMBER
-        and member.storage_state is StorageState.READ_WRITE
-        and member.worker_state is WorkerState.ACTIVE
-        for member in members
+    nodes = node.cache.nodes.value.all_nodes()
+    return len(nodes) == count and all(
+        entry.metadata_server_state is MetadataServerState.MEMBER
+        and entry.storage_state is StorageState.READ_WRITE
+        and entry.worker_state is WorkerState.ACTIVE
+        for entry in nodes
     )
 
 

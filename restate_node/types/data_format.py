@@ -29,7 +29,7 @@ class Format(IntEnum):
 
 @unique
 class Feature(Enum):
-    """What a format has added. A node writes it only when all members know that format."""
+    """What a format has added. A node writes it only when all nodes know that format."""
 
     LARGE_RECORDS = Format.SECOND, "records and frames above 32 MiB (`types.log.records`)"
     LARGE_RESULTS = Format.SECOND, "results in rows of their own (`partition.large_results`)"

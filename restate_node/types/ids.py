@@ -1,6 +1,6 @@
 """Ids of nodes, logs, loglets and partitions, and the versions and epochs that order them.
 
-A *plain* node id (`N1`) names a member permanently. A *generational* id (`N1:6`) names one run of
+A *plain* node id (`N1`) names a node permanently. A *generational* id (`N1:6`) names one run of
 its process, so that messages of an earlier generation can be rejected. A loglet id contains the log
 id and the index of the segment for which it was created. Its text form is `<log>_<segment>`.
 

@@ -1,4 +1,4 @@
-"""The members of the cluster: their identity, location, roles and states.
+"""The nodes of the cluster: their identity, location, roles and states.
 
 The nodes configuration is one versioned object in the metadata store. A node joins by name. A known
 name gets its next generation, a new one gets the id after the largest ever used. A removed node
@@ -101,7 +101,7 @@ class StorageState(Enum):
 
 
 class MetadataServerState(Enum):
-    """Whether a metadata server is, or should become, a member of the Raft group."""
+    """Whether a metadata server is, or should become, a voter."""
 
     STANDBY = "standby"
     MEMBER = "member"
@@ -154,7 +154,7 @@ class NodeLocation:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One member with its current generation."""
+    """One node with its current generation."""
 
     name: str
     current_generation: GenerationalNodeId
@@ -201,7 +201,7 @@ TOMBSTONE = Tombstone()
 
 @dataclass(frozen=True, slots=True)
 class NodesConfiguration:
-    """All members at one version."""
+    """All nodes at one version."""
 
     version: Version
     cluster_name: str
@@ -236,29 +236,29 @@ class NodesConfiguration:
         """Node ids by name."""
         return {name: node.id for name, node in self._by_name.items()}
 
-    def members(self) -> tuple[Node, ...]:
+    def all_nodes(self) -> tuple[Node, ...]:
         """All nodes except tombstones, ordered by id."""
         return tuple(sorted(self._by_name.values(), key=lambda node: node.id))
 
-    def members_by_host(self) -> tuple[Node, ...]:
-        """Like `members`, but the nodes of each host follow its first."""
-        return tuple(node for nodes in by_host(self.members()).values() for node in nodes)
+    def nodes_by_host(self) -> tuple[Node, ...]:
+        """Like `all_nodes`, but the nodes of each host follow its first."""
+        return tuple(node for nodes in by_host(self.all_nodes()).values() for node in nodes)
 
     def further_members(self, first: Node) -> tuple[Node, ...]:
         """The nodes that this node runs on its host, ordered by id."""
-        return tuple(n for n in self.members() if n.host == first.name and n.id != first.id)
+        return tuple(n for n in self.all_nodes() if n.host == first.name and n.id != first.id)
 
     def node(self, node_id: PlainNodeId) -> Node | None:
-        """The member with this id. None if it is unknown or removed."""
+        """The node with this id. None if it is unknown or removed."""
         found = self.nodes.get(node_id)
         return found if isinstance(found, Node) else None
 
     def by_name(self, name: str) -> Node | None:
-        """The member with this name, or None."""
+        """The node with this name, or None."""
         return self._by_name.get(name)
 
     def find(self, generational: GenerationalNodeId) -> Node | None:
-        """The member, if this is its current generation. None if it is unknown, removed or has a
+        """The node, if this is its current generation. None if it is unknown, removed or has a
         newer one.
         """
         node = self.node(generational.id)
@@ -271,10 +271,10 @@ class NodesConfiguration:
         return isinstance(self.nodes.get(node_id), Tombstone)
 
     def edited(
-        self, members: Collection[PlainNodeId], edit: Callable[[Node], Node]
+        self, nodes: Collection[PlainNodeId], edit: Callable[[Node], Node]
     ) -> NodesConfiguration:
-        """The configuration after an edit of these members, at the same version."""
-        edits = {member.id: edit(member) for member in self.members() if member.id in members}
+        """The configuration after an edit of these nodes, at the same version."""
+        edits = {node.id: edit(node) for node in self.all_nodes() if node.id in nodes}
         return replace(self, nodes={**self.nodes, **edits})
 
     def next_node_id(self) -> PlainNodeId:
@@ -282,11 +282,11 @@ class NodesConfiguration:
         return PlainNodeId(max(self.nodes, default=0) + 1)
 
     def with_role(self, role: Role) -> tuple[Node, ...]:
-        """Members with the role, ordered by id."""
-        return tuple(node for node in self.members() if role in node.roles)
+        """Nodes with the role, ordered by id."""
+        return tuple(node for node in self.all_nodes() if role in node.roles)
 
     def log_servers(self) -> tuple[Node, ...]:
-        """Members with the log-server role, ordered by id."""
+        """Nodes with the log-server role, ordered by id."""
         return self.with_role(Role.LOG_SERVER)
 
     def storage_state(self, node_id: PlainNodeId) -> StorageState:

@@ -1,4 +1,4 @@
-"""The types of Raft: entries, terms, members, snapshots and the messages between replicas.
+"""The types of Raft: entries, terms, voters, snapshots and the messages between replicas.
 
 Each type is a frozen `msgspec.Struct` in array form with a tag. The core, the network and the disk
 use the same values without conversion.
@@ -7,10 +7,10 @@ use the same values without conversion.
     term     1      1      2      2      3         An (index, term) pair names exactly one entry.
              `- snapshot -'       ^ commit
 
-`Members` is always the whole membership, never a difference. A `CONFIGURATION` entry contains it in
-encoded form, so a replica needs no history to know the voters. A member is a node id *and* the time
+`Voters` is always the whole membership, never a difference. A `CONFIGURATION` entry contains it in
+encoded form, so a replica needs no history to know the voters. A voter is a node id *and* the time
 at which its storage was created. A node that lost its disk has forgotten its votes, so it must be
-added again as a new member.
+added again as a new voter.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class EntryKind(Enum):
     NORMAL = 0
     """A command of the state machine."""
     CONFIGURATION = 1
-    """The encoded `Members`, in effect from this entry on."""
+    """The encoded `Voters`, in effect from this entry on."""
     EMPTY = 2
     """Written by a new leader to commit the entries of its predecessors."""
 
@@ -67,13 +67,13 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, tag="hard"):
     commit: Index = Index(0)
 
 
-class Members(msgspec.Struct, frozen=True, array_like=True, tag="members"):
+class Voters(msgspec.Struct, frozen=True, array_like=True, tag="members"):
     """The voters by node id, with the times at which their storages were created. Each change makes
     a new version.
 
-    After the permanent loss of its majority, an operator may recover a group from one member.
+    After the permanent loss of its majority, an operator may recover a group from one voter.
     `recovered_at_millis` distinguishes the group from its predecessors, and 0 means never
-    recovered. The latest group is valid, and it ignores members of former groups that come back.
+    recovered. The latest group is valid, and it ignores voters of former groups that come back.
     """
 
     version: Version = INVALID_VERSION
@@ -86,27 +86,27 @@ class Members(msgspec.Struct, frozen=True, array_like=True, tag="members"):
     def __len__(self) -> int:
         return len(self.created_at_millis)
 
-    def with_member(self, node: PlainNodeId, created_at_millis: int) -> Members:
+    def with_voter(self, node: PlainNodeId, created_at_millis: int) -> Voters:
         """The next version, with this node."""
-        members = {**self.created_at_millis, node: created_at_millis}
-        return Members(Version(self.version + 1), members, self.recovered_at_millis)
+        voters = {**self.created_at_millis, node: created_at_millis}
+        return Voters(Version(self.version + 1), voters, self.recovered_at_millis)
 
-    def without_member(self, node: PlainNodeId) -> Members:
+    def without_voter(self, node: PlainNodeId) -> Voters:
         """The next version, without this node."""
-        members = {other: at for other, at in self.created_at_millis.items() if other != node}
-        return Members(Version(self.version + 1), members, self.recovered_at_millis)
+        voters = {other: at for other, at in self.created_at_millis.items() if other != node}
+        return Voters(Version(self.version + 1), voters, self.recovered_at_millis)
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, tag="meta"):
-    """The last entry that a snapshot covers, and the members at that entry."""
+    """The last entry that a snapshot covers, and the voters at that entry."""
 
     index: Index = Index(0)
     term: Term = Term(0)
-    members: Members = Members()
+    voters: Voters = Voters()
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):
-    """The state of a state machine. The one at index 0 is empty and names the first members."""
+    """The state of a state machine. The one at index 0 is empty and names the first voters."""
 
     meta: SnapshotMeta = SnapshotMeta()
     data: bytes = b""
@@ -209,15 +209,15 @@ VoteRequest = PreVote | Vote
 AnyVoteReply = PreVoteReply | VoteReply
 RaftMessage = LeaderMessage | LeaderReply | VoteRequest | AnyVoteReply | TimeoutNow
 
-_members_decoder = msgspec.msgpack.Decoder(Members)
-_members_encoder = msgspec.msgpack.Encoder()
+_voters_decoder = msgspec.msgpack.Decoder(Voters)
+_voters_encoder = msgspec.msgpack.Encoder()
 
 
-def encode_members(members: Members) -> bytes:
+def encode_voters(voters: Voters) -> bytes:
     """The data of a `CONFIGURATION` entry."""
-    return _members_encoder.encode(members)
+    return _voters_encoder.encode(voters)
 
 
-def decode_members(data: bytes) -> Members:
-    """Inverse of `encode_members`. Raises `msgspec.MsgspecError` for other data."""
-    return _members_decoder.decode(data)
+def decode_voters(data: bytes) -> Voters:
+    """Inverse of `encode_voters`. Raises `msgspec.MsgspecError` for other data."""
+    return _voters_decoder.decode(data)

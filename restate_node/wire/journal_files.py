@@ -50,7 +50,7 @@ class _Head(msgspec.Struct):
     version: Annotated[int, msgspec.Meta(ge=1)]
 
 
-class _Entry(msgspec.Struct, omit_defaults=True, kw_only=True):
+class _EntryInFile(msgspec.Struct, omit_defaults=True, kw_only=True):
     type: str = ""
     name: str | None = None
     """This and `type` are only for people."""
@@ -72,7 +72,7 @@ class _Line(_Head, kw_only=True):
         Annotated[int, msgspec.Meta(ge=PROTOCOL_VERSION_MIN, le=PROTOCOL_VERSION_MAX)] | None
     )
     failing: bool
-    entries: Annotated[list[_Entry], msgspec.Meta(min_length=1)]
+    entries: Annotated[list[_EntryInFile], msgspec.Meta(min_length=1)]
 
 
 def encode_journal(journal: Journal) -> bytes:
@@ -112,7 +112,7 @@ def read_journals(file: BinaryIO) -> Iterator[Journal]:
         raise BadJournalFile("it has no journal: write one with `restatectl invocations export`")
 
 
-def _exported(entry: Entry) -> _Entry:
+def _exported(entry: Entry) -> _EntryInFile:
     text, payload = describe(entry), entry.payload
     if entry.kind in _WITH_HEADERS:
         message = parse(_WITH_HEADERS[MessageType(entry.kind)], payload)
@@ -120,7 +120,7 @@ def _exported(entry: Entry) -> _Entry:
             if header.key.lower() in CREDENTIALS:
                 header.value = HIDDEN
         payload = message.SerializeToString()
-    return _Entry(type=text.type, name=text.name or None, code=entry.kind, message=payload)
+    return _EntryInFile(type=text.type, name=text.name or None, code=entry.kind, message=payload)
 
 
 def _decoded(line: bytes, number: int) -> Journal:

@@ -64,14 +64,14 @@ class _Node(msgspec.Struct):
     stores_generation: U32 | UnsetType = UNSET
 
 
-class _Entry(msgspec.Struct):
+class _NodeEntry(msgspec.Struct):
     node: _Node = msgspec.field(name="Node")
 
 
 class _NodesConfiguration(msgspec.Struct):
     version: U32
     cluster_name: str
-    nodes: list[tuple[NodeNumber, _Entry | Literal["Tombstone"]]]
+    nodes: list[tuple[NodeNumber, _NodeEntry | Literal["Tombstone"]]]
     name_lookup: dict[str, U32]
     cluster_fingerprint: int | None = None
     modified_at: U63 | UnsetType | None = UNSET
@@ -85,12 +85,12 @@ class _Hold(msgspec.Struct):
     held_since_ms: U63 | UnsetType = UNSET
 
 
-class _Release(msgspec.Struct):
+class _NodeRelease(msgspec.Struct):
     binary_version: str | None = None
 
 
 class _ReleaseEntry(msgspec.Struct):
-    node: _Release = msgspec.field(name="Node")
+    node: _NodeRelease = msgspec.field(name="Node")
 
 
 class _Releases(msgspec.Struct):
@@ -108,7 +108,7 @@ def decode_nodes_configuration(data: bytes) -> NodesConfiguration:
 
 
 def _newer_release(data: bytes) -> str | None:
-    """The reason, if nodes of a newer release are members."""
+    """The reason, if the cluster has nodes of a newer release."""
     try:
         entries = [entry for _, entry in decode_shape(data, _Releases).nodes]
     except CodecError:
@@ -151,9 +151,13 @@ def with_dropped_fields(edited: bytes, stored: bytes) -> bytes:
         new.held_since_ms = old.held_since_ms
     if new.restored_from is UNSET:
         new.restored_from = old.restored_from
-    former = {number: entry.node for number, entry in old.nodes if isinstance(entry, _Entry)}
+    former = {number: entry.node for number, entry in old.nodes if isinstance(entry, _NodeEntry)}
     for number, entry in new.nodes:
-        if isinstance(entry, _Entry) and entry.node.stores_generation is UNSET and number in former:
+        if (
+            isinstance(entry, _NodeEntry)
+            and entry.node.stores_generation is UNSET
+            and number in former
+        ):
             entry.node.stores_generation = former[number].stores_generation
     return edited if encode_shape(new) == before else encode_changed(new, edited)
 
@@ -173,8 +177,8 @@ def _build(shape: _NodesConfiguration, origin: bytes) -> NodesConfiguration:
     )
 
 
-def _node(entry: _Entry | Literal["Tombstone"]) -> Node | Tombstone:
-    if not isinstance(entry, _Entry):
+def _node(entry: _NodeEntry | Literal["Tombstone"]) -> Node | Tombstone:
+    if not isinstance(entry, _NodeEntry):
         return TOMBSTONE
     shape = entry.node
     metadata_server = shape.metadata_server_config or _MetadataServer()
@@ -192,11 +196,11 @@ def _node(entry: _Entry | Literal["Tombstone"]) -> Node | Tombstone:
     )
 
 
-def _entry(node: Node | Tombstone) -> _Entry | Literal["Tombstone"]:
+def _entry(node: Node | Tombstone) -> _NodeEntry | Literal["Tombstone"]:
     if isinstance(node, Tombstone):
         return "Tombstone"
     generation = node.current_generation
-    return _Entry(
+    return _NodeEntry(
         _Node(
             name=node.name,
             current_generation=(generation.id, generation.generation),

@@ -1,6 +1,6 @@
 """Every message between nodes: its number on the wire, the type of its answer, and its lane.
 
-Numbers are permanent: the number of a removed message is never used again. A request type stands
+Numbers are permanent: the number of a removed message is never used again. A request type is
 for its method, so callers and handlers use structs and never numbers.
 
     10..29 metadata      30..39 gossip and cluster state
@@ -43,7 +43,7 @@ encode = msgspec.msgpack.Encoder().encode
 class SharedEncoding:
     """Encodes messages and caches the last one, so a message to several nodes is encoded once.
 
-    A store of a mebibyte goes to each member of a nodeset, one after the other; messages never
+    A store of a mebibyte goes to each node of a nodeset, one after the other; messages never
     change, so the same object has the same bytes.
     """
 
@@ -93,8 +93,8 @@ METHODS: tuple[Method, ...] = (
     _row(11, store.KvRequest, store.KvReply, Swimlane.GENERAL),
     _row(12, store.RaftEnvelope, None, Swimlane.GENERAL),
     _row(13, store.RaftFragment, store.FragmentTaken, Swimlane.GENERAL),
-    _row(14, store.JoinMetadataCluster, store.MembershipReply, Swimlane.GENERAL),
-    _row(15, store.RemoveFromMetadataCluster, store.MembershipReply, Swimlane.GENERAL),
+    _row(14, store.JoinMetadataCluster, store.ChangeReply, Swimlane.GENERAL),
+    _row(15, store.RemoveFromMetadataCluster, store.ChangeReply, Swimlane.GENERAL),
     _row(16, store.MetadataServerStatusRequest, store.MetadataServerStatus, Swimlane.GENERAL),
     _row(17, store.GroupRecovered, None, Swimlane.GENERAL),
     _row(18, forming.Meet, forming.Met, Swimlane.GENERAL),

@@ -133,7 +133,7 @@ class _Handler(_Tuned, omit_defaults=True, kw_only=True):
     enable_lazy_state: bool | None = None
 
 
-class _Service(_Tuned, omit_defaults=True, kw_only=True):
+class _StoredService(_Tuned, omit_defaults=True, kw_only=True):
     name: str
     ty: str
     revision: U32
@@ -176,7 +176,7 @@ class _DeliveryOptions(msgspec.Struct):
 
 
 _AsService = TypeVar("_AsService")
-"""A `_Service`, or only its text."""
+"""A `_StoredService`, or only its text."""
 
 
 class _Deployment(msgspec.Struct, Generic[_AsService], kw_only=True):
@@ -200,7 +200,7 @@ class _Outline(_Schema[msgspec.Raw]):
     """The schema with each service as undecoded JSON."""
 
 
-class _Whole(_Schema[_Service]):
+class _Whole(_Schema[_StoredService]):
     """The schema with all fields that this release knows."""
 
 
@@ -221,7 +221,9 @@ class KnownServices:
         """Decode a service. Raises CodecError."""
         service = self._services.get(text)
         if service is None:
-            service = self._services[text] = built(decode_json(text, _Service), _build_service)
+            service = self._services[text] = built(
+                decode_json(text, _StoredService), _build_service
+            )
         return service
 
     def text(self, service: Service) -> bytes:
@@ -358,7 +360,7 @@ def _build_address(shape: _Deployment[msgspec.Raw]) -> dict[str, Any]:
     }
 
 
-def _build_service(shape: _Service) -> Service:
+def _build_service(shape: _StoredService) -> Service:
     handlers = [_build_handler(handler) for handler in shape.handlers]
     kind = next((kind for kind in ServiceType if kind.label == shape.ty), None)
     if kind is None:
@@ -393,7 +395,7 @@ def _build_handler(shape: _Handler) -> Handler:
     )
 
 
-def _build_overrides(shape: _Service | _Handler) -> Overrides:
+def _build_overrides(shape: _StoredService | _Handler) -> Overrides:
     preload = shape.state_preload_policy
     return Overrides(
         idempotency_retention_ms=_ms(shape.idempotency_retention),
@@ -490,8 +492,8 @@ def _address_shape(deployment: Deployment) -> _DeploymentType:
     return _DeploymentType(http)
 
 
-def _service_shape(service: Service) -> _Service:
-    return _Service(
+def _service_shape(service: Service) -> _StoredService:
+    return _StoredService(
         name=service.name,
         ty=service.type.label,
         revision=service.revision,

@@ -3,7 +3,7 @@
     01 | [dedup, partition key, command]        a union is an array that begins with its tag
 
 The first byte is the lowest format (`types.data_format`) that can hold the record. So a cluster
-whose members know a newer format can still go back to an older release while nothing has needed it.
+whose nodes know a newer format can still go back to an older release while nothing has needed it.
 
 A record is encoded once, by its writer, and decoded once by each replica.
 
@@ -57,7 +57,7 @@ _decoder = msgspec.msgpack.Decoder(Envelope)
 
 
 def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
-    """The record to append. All members of the cluster know the format `known`."""
+    """The record to append. All nodes of the cluster know the format `known`."""
     assert 0 <= envelope.partition_key <= _KEY_MAX, "a partition key has 64 bits"
     command, payload = envelope.command, _encoder.encode(envelope)
     needed = _lowest_format(command)

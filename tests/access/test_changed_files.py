@@ -98,8 +98,8 @@ async def test_from_off_to_require(tmp_path: Path) -> None:
 
             (tmp_path / "tokens.toml").write_text("[[tokens]\n")
             await until(lambda: logged(node, "its last good version stays in use", "tokens.toml"))
-            slip = await change(node, *base, 'auht.mode = "require"', event="not reloaded file=")
-            assert "auht.mode" in slip and await gets(401) and await gets(200, "admin")
+            mistake = await change(node, *base, 'auht.mode = "require"', event="not reloaded file=")
+            assert "auht.mode" in mistake and await gets(401) and await gets(200, "admin")
             (tmp_path / "tokens.toml").write_text("")
             cut = await change(node, *base, event="not reloaded file=")
             assert "names no mode" in cut and await gets(401)

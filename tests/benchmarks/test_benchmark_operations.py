@@ -133,7 +133,7 @@ async def test_real_nodes_rebuild_a_replica(tmp_path: Path) -> None:
 
 
 def test_figures_of_backups() -> None:
-    """Goal: both commands stand beside the plain copy, and calls beside calls. How: one round."""
+    """Goal: both commands appear beside the plain copy, and calls beside calls. How: one round."""
     only = BackupRound(2.0, 3.0, Command(4.0, 1.5, 9.0), Command(5.0, 2.0, 12.0))
     found = BackupFigures(10**9, (only,), (CallCosts(1000.0, 1030.0),))
     lines = {(line.case, line.figure): (line.measured, line.floor) for line in found.lines()}

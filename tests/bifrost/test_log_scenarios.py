@@ -2,7 +2,7 @@
 
 Every writer numbers its records. Whatever happens, a reader that drops what is not above the
 highest number seen so far (which is what the dedup of the partitions does) must see each number
-once and in order, and each acknowledged record must stand at its LSN.
+once and in order, and each acknowledged record must be at its LSN.
 """
 
 from __future__ import annotations

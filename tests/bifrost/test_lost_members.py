@@ -1,4 +1,4 @@
-"""A log whose nodeset is as large as its replication continues after the loss of a member.
+"""A log whose nodeset is as large as its replication continues after the loss of a node.
 
 Three simulated hosts, with the open segment on [N1, N2] and two copies of each record. N2 is lost
 in the middle of a burst, so N1 has records that were never acknowledged.
@@ -76,7 +76,7 @@ async def goes_on(host: Host, writer: Writer) -> None:
 
 
 async def is_trimmed(host: Host) -> None:
-    """The rest of the segment can be trimmed without the lost member."""
+    """The rest of the segment can be trimmed without the lost node."""
     (last,) = (s for s in host.cache.logs.value.chains[LOG].replicated if s.index == 1)
     point = Lsn(last.base_lsn + 2)
     assert await host.run(host.bifrost.trim(LOG, point)) == point

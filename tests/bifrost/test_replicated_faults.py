@@ -54,7 +54,7 @@ async def patiently_sealed(loglet: Loglet) -> LogletTail:
 
 @pytest.mark.parametrize("death", list(Death))
 def test_one_dead_log_server_does_not_stop_appends(death: Death) -> None:
-    """Goal: a write quorum of 2 of 3 suffices. Method: kill a member between two appends."""
+    """Goal: a write quorum of 2 of 3 suffices. Method: kill a node between two appends."""
 
     async def story(world: World) -> None:
         host = world.hosts[1]
@@ -352,8 +352,8 @@ def test_abandoned_tail_waits_are_dropped() -> None:
 
 
 def test_a_loglet_without_write_quorum_of_servers_asks_for_another_nodeset() -> None:
-    """Goal: when the nodes configuration leaves too few writable members, appends end with
-    RECONFIGURE rather than hang. Method: turn two members to `gone`."""
+    """Goal: when the nodes configuration leaves too few writable nodes, appends end with
+    RECONFIGURE rather than hang. Method: turn two nodes to `gone`."""
 
     async def story(world: World) -> None:
         host = world.hosts[1]

@@ -58,9 +58,9 @@ class Run:
 
     def _survive(self, fault: Fault) -> None:
         cluster = self._cluster
-        nodes = cluster.members[fault.victim].name
+        nodes = cluster.joined[fault.victim].name
         if fault.kind is Kind.CUT_LINK:
-            nodes += f" and {cluster.members[fault.other].name}"
+            nodes += f" and {cluster.joined[fault.other].name}"
         self._begin(f"fault {self._faults.total() + 1}, {fault.kind} of {nodes}")
         inflict(fault, cluster)
         cluster.wait_until_redundant()

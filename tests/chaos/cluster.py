@@ -55,8 +55,8 @@ class Cluster:
     """Methods raise ChaosFailed. Nodes die with the thread that started them."""
 
     def __init__(self, directory: Path) -> None:
-        self.members: list[Node] = []
-        self.load = Load(lambda: [node.ingress for node in self.members])
+        self.joined: list[Node] = []
+        self.load = Load(lambda: [node.ingress for node in self.joined])
         self._directory = directory
         self._relays = Relays()
         self._created: list[Node] = []
@@ -68,7 +68,7 @@ class Cluster:
             self.start(node)
         self.wait_until_redundant()
         body = json.dumps({"uri": serve_here(*SERVICES)}).encode()
-        status, answer = http(f"{self.members[0].admin}/deployments", body, WITHIN_S)
+        status, answer = http(f"{self.joined[0].admin}/deployments", body, WITHIN_S)
         if status != 201:
             raise ChaosFailed(f"the registration got the status {status}: {answer[:200]!r}")
         self.load.start()
@@ -82,13 +82,13 @@ class Cluster:
     # ------------------------------------------------------------ nodes
 
     def add_node(self) -> Node:
-        """A new member that is not started yet."""
+        """A new node that is not started yet."""
         node = Node(self._directory, f"node-{len(self._created) + 1}", relay_port=free_ports(1)[0])
         if COMPILER is not None:
             fit_brake(node)
         self._relays.add(node.relay_port, node.fabric_port)
         self._created.append(node)
-        self.members = [*self.members, node]
+        self.joined = [*self.joined, node]
         return node
 
     def start(self, node: Node, *options: str) -> None:
@@ -105,7 +105,7 @@ class Cluster:
             raise ChaosFailed(f"{node.name} ended without '{message}': {_last_line(node)}")
 
     def _start(self, node: Node, options: Iterable[str]) -> None:
-        addresses = json.dumps([member.address for member in self.members])
+        addresses = json.dumps([member.address for member in self.joined])
         node.keys = [*OPTIONS, f"metadata-client.addresses = {addresses}", *options]
         node.start()
 
@@ -117,7 +117,7 @@ class Cluster:
     def cut(self, node: Node, others: Iterable[Node]) -> None:
         """Cut the links between a node and these others, and heal all other links."""
         barred = {other.relay_port: [node.running.pid] for other in others}
-        ids = [other.running.pid for other in self.members if other.relay_port in barred]
+        ids = [other.running.pid for other in self.joined if other.relay_port in barred]
         self._relays.cut({**barred, node.relay_port: ids})
 
     def id_of(self, node: Node) -> str:
@@ -130,7 +130,7 @@ class Cluster:
         name = self.id_of(node)
         self._running = [other for other in self._running if other is not node]
         self.command("nodes", "retire", name)
-        self.members = [other for other in self.members if other is not node]
+        self.joined = [other for other in self.joined if other is not node]
         end([node])
 
     # ------------------------------------------------------------ restatectl
@@ -217,9 +217,9 @@ class Cluster:
         self.wait(aim, lambda: self._ask(judge, "partitions", "list"), ASK_AGAIN_S)
 
     def wait_until_redundant(self) -> None:
-        for node in self.members:
+        for node in self.joined:
             self.wait_until_up(node)
-        names = [node.name for node in self.members]
+        names = [node.name for node in self.joined]
 
         def obstacle() -> str | None:
             return self._ask(lambda status: what_is_missing(status, names), "status", "--extra")

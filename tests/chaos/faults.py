@@ -24,7 +24,7 @@ DAMAGED_LOG: Final = "move the directory log-store away"
 
 def inflict(fault: Fault, cluster: Cluster) -> None:
     """Returns when the operator has nothing more to do. Raises ChaosFailed."""
-    victim, other = cluster.members[fault.victim], cluster.members[fault.other]
+    victim, other = cluster.joined[fault.victim], cluster.joined[fault.other]
     match fault.kind:
         case Kind.PAUSE:
             victim.running.send_signal(signal.SIGSTOP)
@@ -37,7 +37,7 @@ def inflict(fault: Fault, cluster: Cluster) -> None:
             _endure(fault, cluster)
             brake(victim, 0)
         case Kind.CUT_LINK | Kind.CUT_OFF:
-            others = [node for node in cluster.members if node is not victim]
+            others = [node for node in cluster.joined if node is not victim]
             cluster.cut(victim, [other] if fault.kind is Kind.CUT_LINK else others)
             _endure(fault, cluster)
             cluster.cut(victim, [])

@@ -36,7 +36,7 @@ DISK_KINDS: Final = (Kind.HUNG_DISK, Kind.SLOW_DISK)
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """`victim` and `other` are positions among the members; `seed` chooses the details."""
+    """`victim` and `other` are positions among the nodes; `seed` chooses the details."""
 
     kind: Kind
     victim: int

@@ -17,7 +17,7 @@ def what_is_missing(status: dict[str, Any], names: Collection[str]) -> str | Non
 def _gaps(status: dict[str, Any], names: Collection[str]) -> Iterator[str]:
     nodes = status["nodes"]["nodes"]
     if (members := sorted(node["name"] for node in nodes)) != sorted(names):
-        yield f"the members are {', '.join(members)}"
+        yield f"the nodes are {', '.join(members)}"
     for node in nodes:
         if node["ident"] is None:
             yield f"{node['name']} does not answer"
@@ -31,11 +31,11 @@ def _gaps(status: dict[str, Any], names: Collection[str]) -> Iterator[str]:
         if one["status"] == "Member" and one["leader"] and set(one["members"]) == ids
     }
     if voters != ids:
-        yield f"{min(ids ^ voters)} is no member of a complete metadata cluster"
+        yield f"{min(ids ^ voters)} is no voter of a complete metadata cluster"
     if not status["logs"]["logs"]:
         yield "there are no logs"
     for log in status["logs"]["logs"]:
-        # A log continues without a member only if the others can hold all copies.
+        # A log continues without a node only if the others can hold all copies.
         if log["kind"] != "replicated" or len(ids & set(log["nodeset"])) <= REPLICATION:
             yield f"log {log['id']} is {log['kind']} on {log['nodeset']}"
         yield from _replica_gaps(log["id"], status["partitions"]["processors"])

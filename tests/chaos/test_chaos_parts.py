@@ -92,10 +92,10 @@ def complete() -> dict[str, list[dict[str, Any]]]:
     ("spoil", "missing"),
     [
         (lambda rows: None, None),
-        (lambda rows: rows["nodes"].pop(), "the members are node-1, node-2"),
+        (lambda rows: rows["nodes"].pop(), "the nodes are node-1, node-2"),
         (lambda rows: rows["nodes"][1].update(ident=None), "node-2 does not answer"),
         (lambda rows: rows["nodes"][1].update(storage_state="data-loss"), "node-2 is data-loss"),
-        (lambda rows: rows["servers"][2].update(status="Standby"), "N3 is no member"),
+        (lambda rows: rows["servers"][2].update(status="Standby"), "N3 is no voter"),
         (lambda rows: rows["logs"][0].update(nodeset=["N1", "N9"]), "log 0 is replicated on"),
         (lambda rows: rows["logs"][0].update(nodeset=["N1", "N2"]), "log 0 is replicated on"),
         (lambda rows: rows["processors"].pop(), "partition 0 has the replicas"),

@@ -30,7 +30,7 @@ from restate_node.types.messages.metadata import (
     LeaderHint,
     NotFounded,
     NotLeading,
-    NotMember,
+    NotVoter,
     Operation,
     ReadValue,
     TryAgain,
@@ -134,7 +134,7 @@ def test_hints_that_go_round_end_in_an_error() -> None:
 
     async def test(world: World) -> None:
         world.serve("s1", lambda _: leader_is("s2", 2))
-        world.serve("s2", lambda _: NotMember(LeaderHint(PlainNodeId(1), address("s1"))))
+        world.serve("s2", lambda _: NotVoter(LeaderHint(PlainNodeId(1), address("s1"))))
         client = world.client("s1")
         with pytest.raises(MetadataUnavailable) as raised:
             await client.get("k")
@@ -235,7 +235,7 @@ def test_waiting_for_provisioning_has_an_error_of_its_own() -> None:
 
 def test_a_member_without_a_leader_proves_that_there_is_a_cluster() -> None:
     """Goal: no node founds a second cluster while the first has no leader. Method: one server waits
-    to be provisioned, another one is a member that knows no leader.
+    to be provisioned, another one is a node that knows no leader.
     """
 
     async def test(world: World) -> None:

@@ -63,7 +63,7 @@ class Operable:
     node: FakeNode = field(default_factory=FakeNode)
     store: dict[str, bytes] = field(default_factory=dict[str, bytes])
     rivals: list[Callable[[], None]] = field(default_factory=list[Callable[[], None]])
-    """Each runs before one write, as somebody faster."""
+    """Each runs before one write, like a faster operator."""
     plan: operator.PlanConfigurationResponse = field(
         default_factory=operator.PlanConfigurationResponse
     )
@@ -108,7 +108,9 @@ class Operable:
         address = self.node.__enter__().address
         active = [
             replace(member, worker_state=WorkerState.ACTIVE)
-            for member in members(4, address, "http://n2:1/", "http://n3:1/", admins=(1,)).members()
+            for member in members(
+                4, address, "http://n2:1/", "http://n3:1/", admins=(1,)
+            ).all_nodes()
         ]
         nodes = replace(members(4, address), nodes={node.id: node for node in active})
         self.node.knows(nodes, one_log(2))

@@ -331,7 +331,7 @@ def test_provision_shows_asks_and_does(
 def test_provision_a_second_time_says_so(ctl: Ctl, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: provisioning twice is harmless. How: known by the ident, and by ALREADY_EXISTS."""
     provisioning = Provisioning()
-    provisioning.refusal = Refusal(grpc.StatusCode.ALREADY_EXISTS, "somebody was faster")
+    provisioning.refusal = Refusal(grpc.StatusCode.ALREADY_EXISTS, "another was faster")
     with provisioning.node() as node, full_node() as member:
         member.knows(members(4, member.address))
         known = ctl("-s", member.address, "provision", "--yes")

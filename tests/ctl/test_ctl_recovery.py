@@ -16,7 +16,7 @@ from tests.ctl.ctl_operable import Ctl, ctl
 
 assert ctl  # a fixture
 RECOVER = ("metadata-server", "recover", "--from", "N2")
-MAJORITY = "a majority of the members answers"
+MAJORITY = "a majority of the voters answers"
 
 
 class Survivor:
@@ -66,7 +66,7 @@ def test_without_consent_it_only_tells(knows_cluster: bool, ctl: Ctl) -> None:
         ended = ctl("-s", survivor.node.address, *RECOVER)
     assert ended.code == 1 and "nothing was changed" in ended.stderr
     for words in (
-        "members N1, N2, N3; besides N2 answer: none",
+        "voters N1, N2, N3; besides N2 answer: none",
         "term 7, last entry 12, committed 10 (2 undecided, they are kept)",
         "nodes_config  v3      v4    v99",
         "mine          v1      -     stays",
@@ -82,7 +82,7 @@ def test_with_consent_it_acts_once_and_brings_copies(ctl: Ctl) -> None:
     with Survivor(knows_cluster=True) as survivor:
         ended = ctl("-s", survivor.node.address, *RECOVER, "--accept-loss")
     assert ended.code == 0, ended
-    assert ended.stdout.index("What may be lost") < ended.stdout.index("N2 is the only member")
+    assert ended.stdout.index("What may be lost") < ended.stdout.index("N2 is the only voter")
     assert "N1, N3 must not be started again" in ended.stdout
     (order,) = [request for request in survivor.asked if request.accept_loss]
     kinds = {copy.kind for copy in order.copies}
@@ -105,11 +105,11 @@ def test_a_member_that_does_not_answer_is_named(ctl: Ctl) -> None:
         ended = ctl("-s", survivor.node.address, "ms", "recover", "--from", "N3")
     assert ended.code == 1 and "N3 does not answer: start it, and name its address" in ended.stderr
     bare = FakeNode()
-    refusal = Refusal(grpc.StatusCode.FAILED_PRECONDITION, "this node is not a member")
+    refusal = Refusal(grpc.StatusCode.FAILED_PRECONDITION, "this node is not a voter")
     bare.on(OperatorSvc.RecoverMetadata, lambda _: _raise(refusal))
     with bare:
         ended = ctl("-s", bare.address, *RECOVER)
-    assert ended.code == 1 and "this node is not a member" in ended.stderr
+    assert ended.code == 1 and "this node is not a voter" in ended.stderr
 
 
 def _raise(refusal: Refusal) -> Any:

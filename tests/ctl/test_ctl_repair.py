@@ -148,7 +148,7 @@ def test_nodes_that_cannot_be_asked(node: str, code: int, words: str, ctl: Ctl) 
     fake = Operable()
     with fake:
         nodes = members(9, fake.address, "http://127.0.0.1:1/", "http://127.0.0.1:1/")
-        lost, worker = nodes.members()[1:]
+        lost, worker = nodes.all_nodes()[1:]
         nodes = nodes.updated(replace(lost, storage_state=StorageState.DATA_LOSS), None)
         nodes = nodes.updated(replace(worker, roles=frozenset((Role.WORKER,))), None)
         fake.knows(nodes)

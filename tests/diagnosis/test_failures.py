@@ -1,4 +1,4 @@
-"""Failures of real nodes: one call of `doctor` names each cause, and its remedy mends it."""
+"""Failures of real nodes: one call of `doctor` names each cause, and its remedy fixes it."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_cut_link_and_a_node_that_is_cut_off(tmp_path: Path) -> None:
     """Goal: both are named, although all nodes answer the operator. Method: relays."""
     with closing(RelayedCluster(tmp_path)) as relayed:
         first, second, third = (relayed.add_node() for _ in range(3))
-        for member in relayed.members:
+        for member in relayed.joined:
             relayed.start(member)
         be_healthy(first)
         relayed.cut(third, [second])

@@ -188,7 +188,7 @@ async def test_a_damaged_full_backup_is_replaced_by_an_earlier_one(case: Case) -
 
 @simulated
 async def test_either_file_of_the_claim_is_enough(case: Case) -> None:
-    """Goal: the cluster mends them. Without it, verify names the file, new nodes still wait, and
+    """Goal: the cluster repairs them. Without it, verify names the file, new nodes still wait, and
     the restore works.
     """
     await case.begin(partitions=1)

@@ -107,7 +107,7 @@ def run(story: Callable[[Cluster], Awaitable[None]], hosts: int = 3, replication
 
 @pytest.mark.parametrize("ends", [("n1", "n2"), ("n2", "n3")])
 def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
-    """Goal: all calls succeed, and operators learn of the link. Method: cut it, and mend it."""
+    """Goal: all calls succeed, and operators learn of the link. Method: cut it, then restore it."""
 
     async def story(cluster: Cluster) -> None:
         one, other = map(cluster.id_of, ends)
@@ -248,17 +248,17 @@ def test_restarts_and_overload_raise_no_alarm() -> None:
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: all nodes learn that it has no leader. Method: a record raises, and later not."""
-    sound, is_mended = replay.apply, False
+    sound, is_fixed = replay.apply, False
 
     def apply(*arguments):
-        if not is_mended and "poison" in repr(arguments[3]):
+        if not is_fixed and "poison" in repr(arguments[3]):
             raise KeyError("a defect")
         return sound(*arguments)
 
     monkeypatch.setattr(replay, "apply", apply)
 
     async def story(cluster: Cluster) -> None:
-        nonlocal is_mended
+        nonlocal is_fixed
         stuck = partition_key_of_key("k0")
         views = [life.node.parts.calls for life in cluster.lives.values()]
         poisoning = asyncio.ensure_future(cluster.write("n1", 60, ["k0"], b"poison"))
@@ -268,7 +268,7 @@ def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.Monk
             assert calls.distance(stuck) is Distance.UNAVAILABLE
             used = {table.partition_of(available_key("S", calls.distance, rng)) for _ in range(30)}
             assert used == set(table.partitions.values()) - {table.partition_of(stuck)}
-        is_mended = True
+        is_fixed = True
         await cluster.until(lambda: all(v.distance(stuck) < Distance.UNAVAILABLE for v in views))
         await poisoning
 

@@ -1,4 +1,4 @@
-"""Whole nodes in virtual time report what is wrong with users' work, and when it is mended."""
+"""Whole nodes in virtual time report what is wrong with users' work, and when it is fixed."""
 
 from __future__ import annotations
 

@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from restate_node.node.config.loading import ConfigError
-from restate_node.node.local_cluster import Child, Member, ending, members, start, stop, watch
+from restate_node.node.local_cluster import (
+    Child,
+    LocalNode,
+    ending,
+    local_nodes,
+    start,
+    stop,
+    watch,
+)
 
 CONFIG = Path(__file__).parents[2] / "config" / "three-nodes"
 PAUSES = "import signal; signal.pause()"
@@ -19,14 +27,14 @@ IGNORES = (
 )
 
 
-def member(directory: Path, name: str, program: str) -> Member:
-    """A member that runs a line of Python instead of a node."""
-    return Member(name, (sys.executable, "-c", program), "nowhere", directory / f"{name}.log")
+def member(directory: Path, name: str, program: str) -> LocalNode:
+    """A line of Python in place of a node."""
+    return LocalNode(name, (sys.executable, "-c", program), "nowhere", directory / f"{name}.log")
 
 
 def test_members_are_the_files(tmp_path: Path) -> None:
     """Goal: three nodes with ports and logs of their own. How: read the shipped directory."""
-    found = members(CONFIG, tmp_path)
+    found = local_nodes(CONFIG, tmp_path)
     assert [one.name for one in found] == ["node-1", "node-2", "node-3"]
     assert len({one.addresses for one in found}) == len({one.log for one in found}) == 3
     assert all(str(tmp_path) in one.command for one in found)
@@ -35,7 +43,7 @@ def test_members_are_the_files(tmp_path: Path) -> None:
 def test_an_empty_directory_is_refused(tmp_path: Path) -> None:
     """Goal: a wrong directory is said, not started. How: a directory without files."""
     with pytest.raises(ConfigError, match="--config"):
-        members(tmp_path, tmp_path)
+        local_nodes(tmp_path, tmp_path)
 
 
 def test_one_ends_and_the_others_go_on(tmp_path: Path) -> None:
@@ -69,7 +77,7 @@ def test_stop_kills_who_does_not_listen(tmp_path: Path) -> None:
     """Goal: nothing is left behind. How: a child that ignores SIGTERM, once it says it does."""
     children = start([member(tmp_path, "a", IGNORES)])
     try:
-        while not children[0].member.log.read_text():
+        while not children[0].node.log.read_text():
             assert children[0].process.poll() is None
         stop(children, within_s=0.01)
     finally:
@@ -78,7 +86,7 @@ def test_stop_kills_who_does_not_listen(tmp_path: Path) -> None:
 
 
 def test_what_they_print_is_kept(tmp_path: Path) -> None:
-    """Goal: the log of an earlier process survives. How: start the same member twice."""
+    """Goal: the log of an earlier process survives. How: start the same node twice."""
     for _ in range(2):
         watch(start([member(tmp_path, "a", "print('here')")]), lambda child: None)
     assert (tmp_path / "a.log").read_text() == "here\nhere\n"

@@ -67,7 +67,7 @@ def test_node_that_starts_before_its_cluster_waits() -> None:
 
 
 def test_new_metadata_servers_join_by_themselves() -> None:
-    """Goal: three nodes make a metadata cluster of three. How: wait for three members."""
+    """Goal: three nodes make a metadata cluster of three. How: wait for three voters."""
 
     async def scenario(world: NodeWorld) -> None:
         for name in ("node-1", "node-2", "node-3"):
@@ -101,7 +101,7 @@ def test_killed_node_comes_back_in_its_next_life() -> None:
 def test_the_data_directory_tells_the_format_of_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: an older release can see that it must not open the directory. How: upgrade a member
+    """Goal: an older release can see that it must not open the directory. How: upgrade a node
     that announces format 1 while the node runs; read the marker before and after.
     """
     monkeypatch.setattr(boot, "binary_version", lambda: "0.1.0")
@@ -117,7 +117,7 @@ def test_the_data_directory_tells_the_format_of_the_cluster(
 
         def upgraded(blob: bytes | None) -> bytes:
             nodes = decode_nodes_configuration(blob or b"")
-            member = replace(nodes.members()[0], binary_version=binary_version())
+            member = replace(nodes.all_nodes()[0], binary_version=binary_version())
             return encode_nodes_configuration(nodes.updated(member, 1))
 
         node = world.nodes["node-1"]
@@ -222,7 +222,7 @@ def test_a_metadata_server_that_lost_synced_entries_does_not_vote() -> None:
             world.start("node-1")
             await until(lambda: "node-1" in world.causes)
             assert (
-                "must not vote: if the metadata cluster has other members"
+                "must not vote: if the metadata cluster has other voters"
                 in world.causes["node-1"].reason
             )
             world.kill("node-1")
@@ -246,7 +246,7 @@ def test_data_of_another_cluster_is_refused_before_anything_else() -> None:
 
 
 def test_reborn_cluster_of_the_same_name_is_refused() -> None:
-    """Goal: the name is not enough. How: wipe the founder; the other member refuses to join it."""
+    """Goal: the name is not enough. How: wipe the founder; the other node refuses to join it."""
 
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1")

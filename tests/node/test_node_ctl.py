@@ -199,7 +199,7 @@ async def test_metadata_is_given_by_kind() -> None:
 
 
 async def test_cluster_health_lists_metadata_members() -> None:
-    """Goal: members and no standby; an error before provisioning."""
+    """Goal: nodes and no standby; an error before provisioning."""
     health = await node_ctl(member=True).cluster_health(Empty())
     assert [node.id for node in health.metadata_cluster_health.members] == [1, 3]
     with pytest.raises(GrpcError, match="provisioned") as raised:

@@ -22,7 +22,7 @@ from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import GrpcError
-from restate_node.types.messages.metadata import MembershipVerdict
+from restate_node.types.messages.metadata import ChangeVerdict
 from restate_node.types.nodes import StorageState
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.log_server import LogServerOptions
@@ -255,7 +255,7 @@ def test_the_first_node_retires_during_writes(copies: int) -> None:
         await until(lambda: sum(has(world, name, keys) for name in world.nodes) == copies)
         assert all(set(params.nodeset) <= {2, 3} for params in segments(world, "node-2"))
         assert not hasattr((await read_log(world, "node-3"))[1], "last"), "nothing was trimmed"
-        assert set(world.nodes["node-2"].metadata_server.status().members) == {2, 3}
+        assert set(world.nodes["node-2"].metadata_server.status().voters) == {2, 3}
 
     run(scenario, copies)
 
@@ -365,9 +365,9 @@ def test_an_older_metadata_store_stays_without_a_majority() -> None:
         world.kill("node-2")
         server = world.nodes["node-3"].metadata_server
         reply = await world.run("node-3", server.join_now())
-        assert reply.verdict is MembershipVerdict.TRY_LATER and server.is_older_copy
+        assert reply.verdict is ChangeVerdict.TRY_LATER and server.is_older_copy
         await start(world, 2)
-        assert (await world.run("node-3", server.join_now())).verdict is MembershipVerdict.DONE
+        assert (await world.run("node-3", server.join_now())).verdict is ChangeVerdict.DONE
         await until(lambda: votes(world, "node-3"))
 
     run(scenario)

@@ -21,7 +21,7 @@ JSON = {"content-type": "application/json", "accept": "application/json"}
 PEAR = {"name": "pear", "amount": 2}
 
 faults: dict[str, str] = {}
-"""The error with which the payment of a customer fails. A test mends it by removing the entry."""
+"""The error with which the payment of a customer fails. A test fixes it by removing the entry."""
 
 _pauses_ms: dict[tuple[str, str], list[int]] = {}
 """By invocation and step: those that its next attempts ask for."""
@@ -186,7 +186,7 @@ def send(node: NodeProcess, path: str, argument: object = None) -> str:
 
 
 def failing_checkout(node: NodeProcess, customer: str, error: str) -> str:
-    """The id of a checkout whose payment fails until `faults` is mended."""
+    """The id of a checkout whose payment fails until `faults` is cleared."""
     faults[customer], key = error, quote(customer, safe="")
     call(node, f"Cart/{key}/add", PEAR)
     return send(node, f"Cart/{key}/checkout")

@@ -73,7 +73,7 @@ def test_changed_code_at_a_known_address(page: Page, node: NodeProcess) -> None:
 
 
 def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
-    """Goal: the overview leads to the cause, and the invocation ends on a mended deployment."""
+    """Goal: the overview leads to the cause, and the invocation ends on a fixed deployment."""
     failing_checkout(node, "anna", "no such column")
     visit(page, node, "")
     page.get_by_role("row").filter(has_text="no such column").get_by_role("link").click()

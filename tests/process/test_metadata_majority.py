@@ -35,7 +35,7 @@ def cluster_of(directory: Path) -> list[NodeProcess]:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
-    """Three members of the metadata cluster, one of which leads the partitions."""
+    """Three voters of the metadata cluster, one of which leads the partitions."""
     nodes = cluster_of(tmp_path)
     try:
         for node in nodes[:3]:
@@ -50,7 +50,7 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
 
 
 def members(node: NodeProcess) -> set[str]:
-    """The members of the metadata cluster, as the leader has them; empty without a leader."""
+    """The voters of the metadata cluster, as the leader has them; empty without a leader."""
     outcome = node.ctl_json("metadata-server", "list-servers")
     led = [row for row in outcome["servers"] if row["leader"] is not None]
     return set(led[0]["members"]) if led else set()
@@ -88,7 +88,7 @@ def check_reads(node: NodeProcess) -> None:
 
 def test_reads_go_on_without_a_majority(nodes: list[NodeProcess]) -> None:
     """Goal: reads and appends go on, writes of metadata are refused with the reason, and work when
-    the majority is back. How: kill two of three members, look, start one of them again."""
+    the majority is back. How: kill two of three voters, look, start one of them again."""
     for node in nodes[1:3]:
         node.kill()
     eventually(lambda: refuses_writes(nodes), 60, "writes are refused", nodes[:1])
@@ -99,8 +99,8 @@ def test_reads_go_on_without_a_majority(nodes: list[NodeProcess]) -> None:
 
 
 def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Path) -> None:
-    """Goal: the cluster recovers from one member, but only with --accept-loss. It then accepts
-    writes and new members, and a returning old member does no harm. How: kill two, wipe one of
+    """Goal: the cluster recovers from one voter, but only with --accept-loss. It then accepts
+    writes and new voters, and a returning old voter does no harm. How: kill two, wipe one of
     them, and restart the third, so that it knows no other node; recover by its address."""
     survivor, returning, lost, fresh = nodes
     before = survivor.ctl_json("config", "get")
@@ -116,10 +116,10 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
         return outcome if "nothing was changed" in outcome.err else None
 
     outcome = eventually(answered, 60, "the survivor answers", [survivor])
-    assert outcome.code == 1 and "members N1, N2, N3" in outcome.out, outcome
+    assert outcome.code == 1 and "voters N1, N2, N3" in outcome.out, outcome
     assert "nodes_config" in outcome.out and "What may be lost" in outcome.out
     done = survivor.ctl("metadata-server", "recover", "--from", "N1", "--accept-loss")
-    assert done.code == 0 and "N1 is the only member" in done.out, done
+    assert done.code == 0 and "N1 is the only voter" in done.out, done
     survivor.wait_ready()
     eventually(lambda: writes(survivor), 60, "appends", [survivor])
     assert survivor.ctl("metadata", "get", "--key", "nodes_config").code == 0
@@ -129,14 +129,14 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
     returning.start().wait_ready()
 
     def is_refused() -> bool:
-        """The returning node considers itself a member until it hears from the others."""
+        """The returning node considers itself a voter until it hears from the others."""
         outcome = returning.ctl("metadata-server", "add-node", "N2")
         return outcome.code == 1 and "continued without it" in outcome.err
 
-    eventually(is_refused, 60, "the former member is refused", [returning])
+    eventually(is_refused, 60, "the former voter is refused", [returning])
     assert members(survivor) == {"N1"}
     fresh.start().wait_ready()
-    eventually(lambda: members(survivor) == {"N1", "N4"}, 60, "a new member", nodes)
+    eventually(lambda: members(survivor) == {"N1", "N4"}, 60, "a new voter", nodes)
     lost.start().wait_ready()
 
     def added() -> bool:
@@ -144,6 +144,6 @@ def test_a_majority_that_is_lost_for_ever(nodes: list[NodeProcess], tmp_path: Pa
         return survivor.ctl("metadata-server", "add-node", "N3").code == 0
 
     eventually(added, 60, "N3 is added", nodes)
-    eventually(lambda: members(survivor) == {"N1", "N3", "N4"}, 60, "an old member, blank", nodes)
+    eventually(lambda: members(survivor) == {"N1", "N3", "N4"}, 60, "an old voter, blank", nodes)
     fresh.kill()
     eventually(lambda: set_replication(survivor, 1).code == 0, 60, "two of three suffice", nodes)

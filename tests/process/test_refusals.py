@@ -71,15 +71,15 @@ def test_unreadable_files(tmp_path: Path, content: bytes | None, words: str) -> 
 
 
 def test_unknown_keys_warn_with_the_nearest(tmp_path: Path) -> None:
-    """Goal: a slip is noticed and does not stop a node. How: slips beside a wrong value."""
+    """Goal: a typo is noticed and does not stop a node. How: typos beside a wrong value."""
     keys = ['nod-name = "x"', 'bifrost.default-provder = "replicated"']
-    node = NodeProcess(tmp_path, "slips", keys)
+    node = NodeProcess(tmp_path, "typos", keys)
     node.write_config()
     shown = run(["restate-node", "--config", str(node.config), "--dump-config"], tmp_path)
     assert shown.code == 0
     assert "node-name" in shown.err
     assert "did you mean 'default-provider'" in shown.err
-    assert [path.name for path in tmp_path.iterdir()] == ["slips.toml"]
+    assert [path.name for path in tmp_path.iterdir()] == ["typos.toml"]
 
 
 PORTS = ("bind-port", "admin.bind-port", "ingress.bind-port")
@@ -123,7 +123,7 @@ def test_a_data_directory_that_is_a_file(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """A node that was a member of a cluster and has stopped."""
+    """A node that has joined a cluster and has stopped."""
     keys = ['cluster-name = "mine"', "default-num-partitions = 1"]
     node = NodeProcess(tmp_path_factory.mktemp("stopped"), "owner", keys)
     try:

@@ -83,11 +83,11 @@ def identity(nodes: Sequence[NodeProcess], node: NodeProcess) -> tuple[str, int]
     for row in alive(nodes)[0].ctl_json("nodes", "list")["nodes"]:
         if row["name"] == node.name:
             return row["id"], row["generation"]
-    raise AssertionError(f"{node.name} is no member")
+    raise AssertionError(f"{node.name} is not in the cluster")
 
 
 def offline(nodes: Sequence[NodeProcess]) -> set[str]:
-    """Names of the members that `restatectl nodes list` shows as offline."""
+    """Names of the nodes that `restatectl nodes list` shows as offline."""
     rows = alive(nodes)[0].ctl_json("nodes", "list")["nodes"]
     return {row["name"] for row in rows if row["alive"] is False}
 
@@ -143,7 +143,7 @@ def test_a_killed_leader_is_replaced_and_comes_back(nodes: list[NodeProcess]) ->
 
 
 def test_a_log_server_that_lost_its_data(nodes: list[NodeProcess]) -> None:
-    """Goal: readers never rely on lost copies. How: wipe the log store of a stopped member.
+    """Goal: readers never rely on lost copies. How: wipe the log store of a stopped node.
 
     At every start the node reports the loss and stops. The cluster records the loss and
     continues."""
@@ -169,7 +169,7 @@ def test_a_log_server_is_repaired_from_its_peers(nodes: list[NodeProcess]) -> No
     """Goal: O14 and the way back: lost data stops the node with the line of the operations page;
     with the option it starts, is repaired by one command, and is a whole log server again.
 
-    How: wipe the log store of a stopped member, follow the procedure of the manual, then let the
+    How: wipe the log store of a stopped node, follow the procedure of the manual, then let the
     repaired node show all records, and start it without the option.
     """
     first, victim = nodes[0], nodes[2]

@@ -1,4 +1,4 @@
-"""A cluster of real nodes that is operated with the commands of the operations page, as they stand
+"""A cluster of real nodes that is operated with the commands of the operations page, as written
 there.
 
     cluster.page("restatectl replicated-loglet servers")       the first living node answers
@@ -150,7 +150,7 @@ class OperatedCluster:
         return {row["NODE"]: row["STORAGE-STATE"] for row in rows}
 
     def id_of(self, node: NodeProcess) -> str:
-        """The id of a member, such as `N2`."""
+        """The id of a node, such as `N2`."""
         rows = table(self.shown("restatectl nodes list"), NODES)
         return next(row["NODE"] for row in rows if row["NAME"] == node.name)
 

@@ -74,7 +74,7 @@ CALLS = [
         "SealAndExtendChain",
         ctrl.SealAndExtendChainRequest(log_id=0, extension=STRANGERS),
         INVALID,
-        "N9 is not a member",
+        "N9 is not in the cluster",
     ),
     (
         "CreatePartitionSnapshot",

@@ -110,7 +110,7 @@ def test_o13_appends_stop_below_the_replication(servers: OperatedCluster) -> Non
 
 
 def test_o15_transitions_that_need_force(servers: OperatedCluster) -> None:
-    """Goal: nothing dangerous by a slip. How: every change that is not one of the safe ones is
+    """Goal: nothing dangerous by mistake. How: every change that is not one of the safe ones is
     refused with the reason and changes nothing; --force does it."""
     for state in ("disabled", "data-loss", "gone", "provisioning"):
         refused = servers.page(SET.format(3, state))

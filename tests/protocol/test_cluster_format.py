@@ -64,7 +64,7 @@ def configuration(*versions: str | None) -> NodesConfiguration:
     ],
 )
 def test_the_oldest_member_decides(versions: tuple[str | None, ...], expected: int) -> None:
-    """Goal: nothing is written that a member cannot read; removed nodes do not count. Method: a
+    """Goal: nothing is written that a node cannot read; removed nodes do not count. Method: a
     table, through the form in which nodes exchange it.
     """
     reported = decode_nodes_configuration(encode_nodes_configuration(configuration(*versions)))

@@ -47,7 +47,7 @@ def test_a_node_does_not_change_its_mind_at_the_limit() -> None:
         pytest.param({4}, {4}, id="the leader"),
         pytest.param({3}, set(), id="the others can store"),
         pytest.param({2, 3}, {2, 3}, id="one cannot store two copies"),
-        pytest.param({5}, set(), id="somebody else"),
+        pytest.param({5}, set(), id="another node"),
     ],
 )
 def test_full_disks_keep_a_partition_from_new_work(full: set[int], blocking: set[int]) -> None:

@@ -19,7 +19,7 @@ from restate_node.protocol.forming import (
 from restate_node.types.messages.forming import Introduction, Standing
 
 LOOKING, CANDIDATE, ORDERED = Standing.LOOKING, Standing.CANDIDATE, Standing.ORDERED
-FOUNDING, MEMBER = Standing.FOUNDING, Standing.MEMBER
+FOUNDING, MEMBER = Standing.FOUNDING, Standing.JOINED
 AUTO = CANDIDATE
 """The wish of a node with auto-provision. This node is always n2."""
 NOW = 1000.0

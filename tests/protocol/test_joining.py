@@ -1,4 +1,4 @@
-"""Joining: a name identifies a member, a generation one of its starts, and ids are never reused."""
+"""Joining: a name identifies a node, a generation one of its starts, and ids are never reused."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_founder_is_alone_in_its_first_life() -> None:
 
 
 def test_an_older_release_cannot_join_what_it_cannot_read() -> None:
-    """Goal: an impossible downgrade fails with a one-line error. How: members that all support a
+    """Goal: an impossible downgrade fails with a one-line error. How: nodes that all support a
     later format, then one that does not.
     """
     founder = candidate("node-1", binary_version="9.1.0+format.99")

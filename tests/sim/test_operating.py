@@ -143,7 +143,7 @@ def test_order_is_restored_after_everything() -> None:
                 await office.operator.give(command.__name__, partial(command, office.desk))
         await office.operator.restore()
         assert await read_configuration(office.console) == before
-        for node in (await read_nodes(office.console)).members():
+        for node in (await read_nodes(office.console)).all_nodes():
             assert node.storage_state is StorageState.READ_WRITE
             assert node.worker_state is WorkerState.ACTIVE
         await asyncio.sleep(15.0)

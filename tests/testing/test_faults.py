@@ -77,7 +77,7 @@ async def test_a_service_crashes(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app(greeter()), nodes=3, seed=3)
 async def test_the_network_is_cut(restate: Cluster) -> None:
-    """Goal: two of three nodes go on. How: cut off the leader, call, mend, call."""
+    """Goal: two of three nodes go on. How: cut off the leader, call, heal, call."""
     leader = restate.leader("ann")
     others = [node for node in restate.nodes if node != leader]
     restate.partition([leader], others)

@@ -23,7 +23,7 @@ class ErrorText(NamedTuple):
 
 
 def error_texts(sources: Iterable[Source], makers: frozenset[str]) -> set[ErrorText]:
-    """The errors that calls of these classes and functions make. Texts are found if they stand in
+    """The errors that calls of these classes and functions make. Texts are found if they are in
     the call, or in a variable of its function or module.
     """
     return {

@@ -22,7 +22,7 @@ from restate_node.roles.admin.sql.errors import QueryFailed, TooManyQueries
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import BadPath
 from restate_node.roles.log_server.start import CannotStart
-from restate_node.roles.metadata_server.member import WrongStorage
+from restate_node.roles.metadata_server.participant import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.sockets.certificates import CertificateError

@@ -7,7 +7,7 @@ from importlib import import_module
 
 import pytest
 
-from restate_node.former_paths import MOVED, PACKAGE, current_path
+from restate_node.former_paths import MOVED, PACKAGE, RENAMED, current_path
 from restate_node.runtime.log_filter import parse_log_filter
 from tests.tidy.sources import everything, imported
 
@@ -64,6 +64,13 @@ def test_a_module_that_became_a_package_keeps_its_names(package: str, name: str)
     module = import_module(PACKAGE + package)
     assert isinstance(getattr(module, name), type)
     assert not hasattr(module, "Unknown")
+
+
+def test_a_renamed_thing_keeps_its_former_name() -> None:
+    """Goal: programs use it as before. Method: load all such modules; a class and a method."""
+    modules = {path: import_module(PACKAGE + path) for path in RENAMED}
+    raft, nodes = modules["types.raft"], modules["types.nodes"].NodesConfiguration
+    assert raft.Members is raft.Voters and nodes.members is nodes.all_nodes
 
 
 def test_a_log_filter_may_name_a_former_path() -> None:

@@ -29,7 +29,7 @@ def test_picture_is_the_contract() -> None:
 
 
 def test_every_package_has_its_layer() -> None:
-    """Goal: no package stands outside. How: directories against the layers."""
+    """Goal: no package is outside the layers. How: directories against the layers."""
     layers = {name for row in _contract("layers")["layers"] for name in row.split(" | ")}
     packages = {path.parent.name for path in (ROOT / PACKAGE).glob("*/__init__.py")}
     assert packages == layers

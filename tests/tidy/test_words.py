@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from collections import Counter
 from collections.abc import Iterator
 
 from tests.tidy.sources import GENERATED, ROOT, everything, functions, of_package
@@ -15,6 +16,15 @@ WAY_OUT = re.compile(r"\btime\.sl" r"eep\(|pytest\.(mark\.)?(sk" r"ip|xf" r"ail)
 NO_ACTOR = re.compile(r"\b([Ww]ho" r"ever|(?<!-)[Nn]o" r"body|for e" r"ver)\b")
 VAGUE = re.compile(r"(?i)(?<![a-z])(un)?to" r"ld(?![a-z])")
 PLACE = re.compile(r"(?<![A-Za-z])(places?|PLACES?)(?![A-Za-z])|Places?(?![a-z])")
+DIALECT = re.compile(
+    r"(?i)(?<![\w.])(me"
+    r"nd(s|ed|ing)?|mos"
+    r"tly|some"
+    r"body|sl"
+    r"ips?(?!\", file=))\b"
+    r"|\bsta"
+    r"nds? (?!for\b|still\b)"
+)
 OTHER_MEANING = re.compile(r"\bli" r"fe: int\b|\bis_for" r"gotten\b")
 TEXTS = ("*.py", "*.md", "*.toml", "*.proto", "Makefile")
 SKIPPED = frozenset({".venv", ".git", "node_modules", "build", "dist", "cluster-data"})
@@ -61,6 +71,24 @@ def test_no_word_stands_for_anything() -> None:
     a count and an answer alike.
     """
     assert occurrences(VAGUE) == []
+
+
+def test_no_dialect() -> None:
+    """Goal: the usual words: fix, usually, mistake, appears. How: search for their rare twins. One
+    released log event keeps its word.
+    """
+    assert [at for at in occurrences(DIALECT) if "benchmarks" not in at] == []
+
+
+def test_no_class_name_has_more_than_three_meanings() -> None:
+    """Goal: a name leads the reader to its class. How: count classes, private ones too."""
+    names = Counter(
+        node.name.lstrip("_")
+        for source in of_package()
+        for node in ast.walk(source.tree)
+        if isinstance(node, ast.ClassDef)
+    )
+    assert {name: count for name, count in names.items() if count > 3} == {}
 
 
 def test_place_is_only_a_verb() -> None:

@@ -148,7 +148,7 @@ def test_name_lookup_is_mandatory() -> None:
 
 def test_an_object_of_a_newer_release_names_it() -> None:
     """Goal: a node that joins a newer cluster says which release to start, although it cannot read
-    the object. Method: a role that is not known here, with and without a newer member.
+    the object. Method: a role that is not known here, with and without a newer node.
     """
     value = decode_any((BLOBS / "three2.store.nodes_config.bin").read_bytes())
     member = value["nodes"][1][1]["Node"]

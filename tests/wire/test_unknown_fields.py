@@ -86,7 +86,7 @@ def test_an_edit_decides_all_that_is_known(known: dict[str, Any], edited: dict[s
 
 def nodes_edited(blob: bytes) -> bytes:
     nodes: NodesConfiguration = decode_nodes_configuration(blob)
-    [first, *_] = nodes.members()
+    [first, *_] = nodes.all_nodes()
     edited = nodes.updated(replace(first, worker_state=WorkerState.DRAINING), 1)
     return encode_nodes_configuration(edited)
 

@@ -1,7 +1,7 @@
 """A replicated loglet as one node sees it: appends go to its sequencer, reads to its log servers.
 
     append  ─▶ LocalSequencer if this process is the sequencer, otherwise Append to its node
-    read    ─▶ record cache ─▶ this node's log server ─▶ the sequencer's ─▶ any other member
+    read    ─▶ record cache ─▶ this node's log server ─▶ the sequencer's ─▶ any other node
     tail    ─▶ the answer of the live sequencer, otherwise what the quorums confirm
 
 The known tail only advances, whatever its source: each source names a committed prefix. A tail

@@ -17,7 +17,7 @@ from restate_node.types.nodes import StorageState
 
 
 class LogletNodes:
-    """Answers questions about the members of one loglet."""
+    """Answers questions about the nodes of one loglet."""
 
     def __init__(
         self,
@@ -53,10 +53,10 @@ class LogletNodes:
         return NodesetChecker(params.nodeset, self._metadata.nodes.value, wanted)
 
     @property
-    def members(self) -> tuple[PlainNodeId, ...]:
+    def effective(self) -> tuple[PlainNodeId, ...]:
         """Log servers that may have records: the nodeset without disabled and removed nodes."""
         checker = self.checker
-        return tuple(node for node in self.params.nodeset if node in checker.members)
+        return tuple(node for node in self.params.nodeset if node in checker.effective)
 
     @property
     def writable(self) -> tuple[PlainNodeId, ...]:
@@ -65,15 +65,15 @@ class LogletNodes:
 
     @property
     def under_repair(self) -> tuple[PlainNodeId, ...]:
-        """Members that accept records of repairs, but no other writes."""
+        """Nodes that accept records of repairs, but no other writes."""
         me = self._metadata.me
-        if me is None or me.id not in self.members or not self._repaired_here():
+        if me is None or me.id not in self.effective or not self._repaired_here():
             return ()
         return () if me.id in self.checker.writable else (me.id,)
 
     @property
     def all_provisioning(self) -> bool:
-        """True if no member was ever written to."""
+        """True if no node of the nodeset was ever written to."""
         state_of = self._metadata.nodes.value.storage_state
         return all(state_of(n) is StorageState.PROVISIONING for n in self.params.nodeset)
 
@@ -84,8 +84,8 @@ class LogletNodes:
         me = self._metadata.me
         first = [me.id] if me is not None else []
         first.append(self.params.sequencer.id)
-        members = list(self.members)
-        preferred = [node for node in dict.fromkeys(first) if node in members]
-        others = [node for node in members if node not in preferred]
+        nodes = list(self.effective)
+        preferred = [node for node in dict.fromkeys(first) if node in nodes]
+        others = [node for node in nodes if node not in preferred]
         rng.shuffle(others)
         return preferred + others

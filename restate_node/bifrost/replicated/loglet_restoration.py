@@ -136,7 +136,7 @@ class LogletRestoration:
                     for step in steps:
                         await self._copy(step)
                 case NoCopy(first, tail):
-                    self._nobody_has(first, tail)
+                    self._no_server_has(first, tail)
                 case Differing(offset, nodes):
                     names = ", ".join(plain_text(node) for node in nodes)
                     where = self._where(offset, LogletOffset(offset + 1))
@@ -153,7 +153,7 @@ class LogletRestoration:
         for step in steps:
             self._progress.plan(PlannedCopy(self._work.log, self._work.params.loglet_id, step))
 
-    def _nobody_has(self, first: LogletOffset, tail: LogletOffset) -> None:
+    def _no_server_has(self, first: LogletOffset, tail: LogletOffset) -> None:
         """Raise Refused if all peers have answered. Otherwise raise _Later, and ask all peers
         again.
         """

@@ -132,7 +132,7 @@ class Procedures:
         request = Seal(self._loglet, self._nodes.params.sequencer)
         reason = "no answer"
         for _ in range(SEAL_ATTEMPTS_MAX):
-            tally = SealTally(self._nodes.checker, self._nodes.members)
+            tally = SealTally(self._nodes.checker, self._nodes.effective)
             async for node, answer in self._ask_all(request, LogletHeader):
                 if isinstance(answer, RpcFailure):
                     progress = tally.failed(node, str(answer.code.name.lower()))
@@ -148,7 +148,7 @@ class Procedures:
         """Trim on a write quorum. If the writable log servers are too few for one, trim on all of
         them. Raises LogletUnavailable.
         """
-        if not self._nodes.members:
+        if not self._nodes.effective:
             return trim_point  # all were disabled or removed, so no record is left to delete
         trimmed: set[PlainNodeId] = set()
         request = TrimLoglet(self._loglet, trim_point, known_tail)
@@ -175,8 +175,8 @@ class Procedures:
     def _ask_all(
         self, request: msgspec.Struct, reply: type[ReplyType]
     ) -> Answers[PlainNodeId, ReplyType]:
-        members = self._nodes.members
-        return ask_each(self._fabric, members, request, reply, timeout_s=ROUND_TIMEOUT_S)
+        nodes = self._nodes.effective
+        return ask_each(self._fabric, nodes, request, reply, timeout_s=ROUND_TIMEOUT_S)
 
     # ------------------------------------------------------------ tail
 

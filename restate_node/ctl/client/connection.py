@@ -190,7 +190,7 @@ class Cluster:
         """For a recovery: the newest copy of each object, also from nodes that are not alive."""
         links = [self.link(address) for address in self.addresses]
         if self._nodes is not None and not self.single:
-            links += self._in_order(self._nodes.members())
+            links += self._in_order(self._nodes.all_nodes())
         answers, _ = await self._idents(list(dict.fromkeys(links)))
         copies: dict[MetadataKind, bytes] = {}
         for kind in MetadataKind:
@@ -342,7 +342,7 @@ class Cluster:
     async def _from_nodes(
         self, kind: MetadataKind, decode: Callable[[bytes], Metadata]
     ) -> Metadata:
-        nodes = (await self.nodes_configuration()).members()
+        nodes = (await self.nodes_configuration()).all_nodes()
         links = [self.link(self.addresses[0])] if self.single else self._in_order(nodes)
         enough = len(links) // 2 + 1
         answers, failures = await self._idents(links, enough)
@@ -356,7 +356,7 @@ class Cluster:
         if self.single:
             return [await self._single_with(role)]
         configuration = await self.nodes_configuration()
-        nodes = configuration.members() if role is None else configuration.with_role(role)
+        nodes = configuration.all_nodes() if role is None else configuration.with_role(role)
         if not nodes:
             wanted = "" if role is None else f" with the role {role.value}"
             raise CtlError(f"the cluster has no node{wanted}: see `restatectl nodes list`")
@@ -449,7 +449,7 @@ class Cluster:
         return await first_success([answer.link for answer in known], fetch) if known else None
 
     def _no_cluster(self, answers: Sequence[Answer]) -> NodesConfiguration:
-        """Nodes answer, but none is alive and knows the members."""
+        """Nodes answer, but none is alive and has the nodes configuration."""
         awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
         if any(answer.ident.metadata_server_status == awaiting for answer in answers):
             raise NotProvisioned(NOT_PROVISIONED)

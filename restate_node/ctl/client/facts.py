@@ -1,7 +1,7 @@
 """Collects the facts of a cluster for a diagnosis. It never raises: silence is a fact, too.
 
-the given addresses ─▶ each asks all members      works wherever the operator is
-members still missing ─▶ asked directly           tells a node that is cut off from a dead one
+the given addresses ─▶ each asks all nodes        works wherever the operator is
+nodes still missing ─▶ asked directly             tells a node that is cut off from a dead one
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> Clus
     if cluster.single:
         return facts
     if facts.layout is None and any(one.reason == UNSUPPORTED for one in facts.silences):
-        with suppress(CtlError):  # A member that was upgraded may know the way.
-            links = _links(cluster, (await cluster.nodes_configuration()).members())
+        with suppress(CtlError):  # A node that was upgraded may know the way.
+            links = _links(cluster, (await cluster.nodes_configuration()).all_nodes())
             facts = joined([facts, await _ask_each(cluster, links, request, FIRST_TIMEOUT_S)])
     answered = {node.name for node in facts.nodes}
     missing = [m for m in facts.layout.members if m.name not in answered] if facts.layout else []
@@ -49,11 +49,11 @@ async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> Clus
     return joined([facts, _of_the_same_cluster(direct, facts)])
 
 
-def _links(cluster: Cluster, members: Iterable[Node]) -> dict[str, Link]:
+def _links(cluster: Cluster, nodes: Iterable[Node]) -> dict[str, Link]:
     links: dict[str, Link] = {}
-    for member in members:
+    for node in nodes:
         with suppress(CtlError):  # An address that only its peers can use.
-            links[member.name] = cluster.link_to(member)
+            links[node.name] = cluster.link_to(node)
     return links
 
 

@@ -23,8 +23,8 @@ from restate_node.ctl.output.snapshot_rows import (
     KEPT,
     VERIFIED,
     Listing,
-    Verdict,
     VerificationResult,
+    Verified,
     list_report,
     problems_by_reason,
     verify_report,
@@ -166,7 +166,7 @@ async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list
 
 async def _verify_all(
     session: Session, listings: Sequence[Listing], only: Collection[str]
-) -> list[Verdict]:
+) -> list[Verified]:
     """One snapshot at a time: a worker reads several files of it at once already."""
     chosen = [
         (listing.partition, snapshot)
@@ -174,7 +174,7 @@ async def _verify_all(
         for snapshot in listing.snapshots
         if not only or snapshot.snapshot_id in only
     ]
-    verdicts: list[Verdict] = []
+    verdicts: list[Verified] = []
     for number, (partition, snapshot) in enumerate(chosen, start=1):
         label = f"[{number}/{len(chosen)}] partition {partition}, {snapshot.snapshot_id}"
         progress = Progress(label)
@@ -186,7 +186,7 @@ async def _verify_all(
 
 async def _verify(
     session: Session, partition: PartitionId, listed: RetainedSnapshot, progress: Progress
-) -> Verdict:
+) -> Verified:
     found: list[RetainedSnapshot] = []
     total = listed.size_bytes if listed.HasField("size_bytes") else None
 
@@ -202,14 +202,14 @@ async def _verify(
     except CallsFailed as failed:
         gone = failed.last_is("NOT_FOUND")
         result = VerificationResult.GONE if gone else VerificationResult.UNKNOWN
-        return Verdict(partition, listed, result, None if gone else str(failed))
+        return Verified(partition, listed, result, None if gone else str(failed))
     except CtlError as error:
-        return Verdict(partition, listed, VerificationResult.UNKNOWN, str(error))
+        return Verified(partition, listed, VerificationResult.UNKNOWN, str(error))
     if not found:
-        return Verdict(partition, listed, VerificationResult.UNKNOWN, "the worker sent no result")
+        return Verified(partition, listed, VerificationResult.UNKNOWN, "the worker sent no result")
     if found[-1].HasField("problem"):
-        return Verdict(partition, found[-1], VerificationResult.BAD, found[-1].problem)
-    return Verdict(partition, found[-1], VerificationResult.OK, None)
+        return Verified(partition, found[-1], VerificationResult.BAD, found[-1].problem)
+    return Verified(partition, found[-1], VerificationResult.OK, None)
 
 
 def overdue_text(failed: CallsFailed, partition: PartitionId, trim_log: bool) -> str:

@@ -112,7 +112,7 @@ def status_report(
     """The overview; nodes that the cluster controller has not seen yet are left out."""
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
-    for node in configuration.members_by_host():
+    for node in configuration.nodes_by_host():
         if node.id not in state.nodes:
             continue
         known = state.nodes[node.id]

@@ -57,7 +57,7 @@ async def compact(
       {"results": [{"node", "database", "success", "column_families", "error"}]}
     """
     configuration = await session.cluster.nodes_configuration()
-    nodes = known_nodes(parse_nodes(node), configuration) if node else configuration.members()
+    nodes = known_nodes(parse_nodes(node), configuration) if node else configuration.all_nodes()
     request = TriggerCompactionRequest(databases=[f"DK_{kind.name}" for kind in database or ()])
     session.show(f"Triggering compaction on {len(nodes)} node(s)...")
 

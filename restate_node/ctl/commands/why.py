@@ -139,7 +139,7 @@ async def _why(session: Session, kind: Kind, number: int, last: int | None) -> R
     request = (
         GetEventsRequest(log_id=number) if kind == "log" else GetEventsRequest(partition_id=number)
     )
-    nodes = (await session.cluster.nodes_configuration()).members()
+    nodes = (await session.cluster.nodes_configuration()).all_nodes()
     answers = await session.cluster.ask_nodes(nodes, OperatorSvc.GetEvents, request)
     silent = [(plain_text(n), _reason(a)) for n, a in answers.items() if isinstance(a, CtlError)]
     if len(silent) == len(nodes):

@@ -65,8 +65,8 @@ async def set_hold(session: Session, *, is_held: bool) -> Report:
 
 
 def _refuse_earlier_releases(nodes: NodesConfiguration) -> None:
-    members = nodes.members()
-    if earlier := [n.id for n in members if format_of(n.binary_version) < Feature.HOLD.since]:
+    known = nodes.all_nodes()
+    if earlier := [n.id for n in known if format_of(n.binary_version) < Feature.HOLD.since]:
         raise CtlError(
             f"the cluster is not on hold: the release of {nodes_text(earlier)} would go on running "
             "handlers; upgrade all nodes first"

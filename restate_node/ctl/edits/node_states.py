@@ -114,7 +114,7 @@ def lost_nodesets(
     if provider.kind is not ProviderKind.REPLICATED:
         return None
     gone = frozenset(without)
-    before = new_nodeset_candidates(configuration.members())
+    before = new_nodeset_candidates(configuration.all_nodes())
     after = [node for node in before if node.id not in gone]
     lacking = shortage(provider.replication, after)
     if lacking is None or shortage(provider.replication, before) is not None:
@@ -152,7 +152,7 @@ async def _check_partitions(session: Session, nodes: Sequence[Node], state: Work
     table = await session.cluster.partition_table()
     if table.replication is not None:
         configuration = await session.cluster.nodes_configuration()
-        before = new_replica_candidates(configuration.members())
+        before = new_replica_candidates(configuration.all_nodes())
         lacking = shortage(table.replication, [n for n in before if n.id not in changing])
         if lacking is not None and shortage(table.replication, before) is None:
             text = "Safety-check failed: lost the ability to place partitions"

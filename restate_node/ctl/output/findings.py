@@ -51,7 +51,7 @@ def headline(diagnosis: Diagnosis, finding: Finding) -> str:
 def _healthy(facts: ClusterFacts) -> str:
     assert facts.layout is not None, "a healthy cluster has one"
     nodes, partitions = len(facts.layout.members), facts.layout.partitions
-    hosts = len({member.host for member in facts.layout.members})
+    hosts = len({node.host for node in facts.layout.members})
     where = f" on {counted(hosts, 'host')}" if hosts < nodes else ""
     size = counted(nodes, "node") + where
     return f"healthy: {size}, {counted(partitions, 'partition')} with leaders."

@@ -43,7 +43,7 @@ class Kept:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict(Kept):
+class Verified(Kept):
     """The result of verifying one snapshot."""
 
     result: VerificationResult
@@ -80,7 +80,7 @@ KEPT = Columns[Kept](
     Column("", "error", "snapshot.problem"),
     Column("STATUS", "", lambda row: row.snapshot.HasField("problem"), _status),
 )
-VERIFIED = Columns[Verdict](
+VERIFIED = Columns[Verified](
     _PARTITION,
     _SNAPSHOT,
     _MIN_LSN,
@@ -108,7 +108,7 @@ def list_report(listings: Sequence[Listing], times: TimeStyle) -> Report:
 
 
 def verify_report(
-    listings: Sequence[Listing], verdicts: Sequence[Verdict], wanted: Collection[str]
+    listings: Sequence[Listing], verdicts: Sequence[Verified], wanted: Collection[str]
 ) -> Report:
     """A row per snapshot that was read, a problem for each that is not good."""
     listed = {snapshot.snapshot_id for listing in listings for snapshot in listing.snapshots}

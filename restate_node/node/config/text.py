@@ -61,7 +61,7 @@ def _written(about: Setting, value: Any) -> str:
 
 def _kind(about: Setting) -> str:
     if about.choices is not None:
-        return f"{about.kind.value} " + ", ".join(member.value for member in about.choices)
+        return f"{about.kind.value} " + ", ".join(choice.value for choice in about.choices)
     bounds = [
         f"{word} {limit:g}"
         for word, limit in (("at least", about.minimum), ("at most", about.maximum))

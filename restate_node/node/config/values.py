@@ -85,7 +85,7 @@ def render(setting: Setting, value: Any) -> str:
         case Kind.CHOICE:
             return _quote(value.value)
         case Kind.CHOICES:
-            return _list([member.value for member in value])
+            return _list([choice.value for choice in value])
         case Kind.TEXTS | Kind.URLS:
             return _list(list(value))
         case Kind.FLAG | Kind.COUNT | Kind.RATIO:
@@ -154,7 +154,7 @@ def parse_size(raw: object) -> int:
 
 
 def parse_address(raw: object) -> str:
-    """`host:port`, or an IP address alone; an IPv6 host stands in brackets."""
+    """`host:port`, or an IP address alone; an IPv6 host is in brackets."""
     written = raw.strip() if isinstance(raw, str) else ""
     with suppress(ValueError):
         ip = ip_address(written.strip("[]"))
@@ -285,10 +285,10 @@ def _parse_choices(setting: Setting, choices: type[Enum], raw: object) -> Any:
 
 def _parse_choice(choices: type[Enum], raw: object) -> Enum:
     wanted = _SAME_WORDS.get(raw, raw) if isinstance(raw, str) else raw
-    for member in choices:
-        if wanted == member.value:
-            return member
-    raise ValueError(f"{raw!r} is not one of " + ", ".join(member.value for member in choices))
+    for choice in choices:
+        if wanted == choice.value:
+            return choice
+    raise ValueError(f"{raw!r} is not one of " + ", ".join(choice.value for choice in choices))
 
 
 def _quote(written: str) -> str:

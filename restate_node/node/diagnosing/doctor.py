@@ -9,7 +9,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.fact_collection import ask_members
+from restate_node.cluster.fact_collection import ask_nodes
 from restate_node.node.bare_node import BareNode
 from restate_node.node.diagnosing.own_facts import OwnFacts
 from restate_node.node.running_node import RunningNode
@@ -44,12 +44,14 @@ class Doctor:
     async def collect(
         self, request: GetFacts = FACTS_ONLY, *, only_own: bool = False
     ) -> ClusterFacts:
-        """The facts of this node and of all other members. Cancellation-safe."""
+        """The facts of this node and of all other nodes. Cancellation-safe."""
         node, cache, running = self._node, self._node.cache, self._running()
-        others = [one for one in cache.nodes.value.members() if one.name != node.options.node_name]
+        others = [
+            one for one in cache.nodes.value.all_nodes() if one.name != node.options.node_name
+        ]
         asked = () if only_own or running is None else others
         own, answers = await asyncio.gather(
-            self.own.read(request), ask_members(node.fabric, asked, request)
+            self.own.read(request), ask_nodes(node.fabric, asked, request)
         )
         nodes, logs, table = cache.nodes.value, cache.logs.value, cache.partition_table.value
         return ClusterFacts(

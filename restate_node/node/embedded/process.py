@@ -177,8 +177,8 @@ def _check_ports(config: EmbeddedConfig) -> None:
 
 async def _refuse_cluster(node: Node) -> None:
     """Other nodes could not reach this one. Raises BootError."""
-    nodes = await node.cache.nodes.until(lambda nodes: len(list(nodes.members())) > 1)
-    names = ", ".join(sorted(each.name for each in nodes.members()))
+    nodes = await node.cache.nodes.until(lambda nodes: len(list(nodes.all_nodes())) > 1)
+    names = ", ".join(sorted(each.name for each in nodes.all_nodes()))
     raise BootError(
         f"{node.options.base_dir} has grown into a cluster ({names}): run it with restate-node, "
         "and serve the application over HTTP"

@@ -187,7 +187,7 @@ class Reloader:
         for key in _lowered_modes(wanted, running):
             if warnings:
                 raise ConfigError(
-                    f"it would lower the mode for tokens, and has a slip: {warnings[0]}"
+                    f"it would lower the mode for tokens, and has a mistake: {warnings[0]}"
                 )
             if loaded.given.isdisjoint((key, "auth.mode")):  # as in a file that was cut
                 raise ConfigError('it names no mode: to switch tokens off, set auth.mode = "off"')

@@ -29,7 +29,7 @@ from restate_node.types import metrics
 from restate_node.types.options.node import NodeOptions
 
 RECORD_OVERHEAD_BYTES: Final = 256 * 1024
-"""The space in a record for the parts of an invocation besides its argument, mostly headers."""
+"""The space in a record for the parts of an invocation besides its argument, such as headers."""
 
 
 def ingress_api(node: Node, gate: Gate | None = None) -> Ingress:

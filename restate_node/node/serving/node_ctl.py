@@ -245,19 +245,19 @@ class NodeCtl:
         return messages.GetMetadataResponse(encoded=self._metadata.blob(kind))
 
     async def cluster_health(self, request: Empty) -> messages.ClusterHealthResponse:
-        """The members of the metadata cluster, as the nodes configuration lists them."""
+        """The voters of the metadata cluster, as the nodes configuration lists them."""
         nodes = self._metadata.nodes.value
         if not nodes.version:
             text = "the cluster does not seem to be provisioned yet"
             raise GrpcError(StatusCode.UNAVAILABLE, text)
-        members = [
+        voters = [
             common_pb2.NodeId(id=node.id)
             for node in nodes.with_role(Role.METADATA_SERVER)
             if node.metadata_server_state is MetadataServerState.MEMBER
         ]
         return messages.ClusterHealthResponse(
             cluster_name=nodes.cluster_name,
-            metadata_cluster_health=messages.EmbeddedMetadataClusterHealth(members=members),
+            metadata_cluster_health=messages.EmbeddedMetadataClusterHealth(members=voters),
         )
 
     # ------------------------------------------------------------ provisioning

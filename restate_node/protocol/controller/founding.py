@@ -27,7 +27,7 @@ def why_wait(view: ClusterView, nodes_expected: int) -> str | None:
         return None
     if len(view.alive) < nodes_expected:
         return f"{len(view.alive)} of {nodes_expected} nodes are alive"
-    for node in view.nodes.members():
+    for node in view.nodes.all_nodes():
         if node.current_generation in view.alive and (role := _provisioning(node)) is not None:
             return f"the {role.value} of {plain_text(node.id)} is still provisioning"
     return None

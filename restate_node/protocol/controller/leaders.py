@@ -184,14 +184,14 @@ class _Election:
         return 2 * caught_up + self._is_preferred(epoch, node)
 
     def _is_preferred(self, epoch: EpochMetadata, node: PlainNodeId) -> bool:
-        member = self._eligible.get(node)
+        entry = self._eligible.get(node)
         match epoch.leadership_policy.affinity:
             case None:
                 return False
             case NodeAffinity(wanted):
                 return node == wanted
             case LocationAffinity(location):
-                return member is not None and member.location.within(location)
+                return entry is not None and entry.location.within(location)
 
     def _cause_to_move(
         self, epoch: EpochMetadata, incumbent: PlainNodeId, chosen: PlainNodeId

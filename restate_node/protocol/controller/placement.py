@@ -12,8 +12,8 @@ partition for a moment.
 module decides the order in which a partition moves:
 
     nothing placed    -> SetInitialReplicas
-    next is ready     -> CompleteReconfiguration   all members of next have caught up, or next is
-                                                   empty, or every current member is disabled
+    next is ready     -> CompleteReconfiguration   all nodes of next have caught up, or next is
+                                                   empty, or every current node is disabled
     other set wanted  -> Reconfigure               unless an operator froze the placement
 
 A move that has started is completed even if the placement is frozen. So an operator can set a
@@ -114,8 +114,8 @@ def _why_complete(view: ClusterView, partition: PartitionId, epoch: EpochMetadat
 
 
 def _is_disabled(view: ClusterView, node: PlainNodeId) -> bool:
-    member = view.nodes.node(node)
-    return member is None or member.worker_state is WorkerState.DISABLED
+    entry = view.nodes.node(node)
+    return entry is None or entry.worker_state is WorkerState.DISABLED
 
 
 def _why_reconfigure(epoch: EpochMetadata, wanted: WantedReplicas) -> str | None:

@@ -4,8 +4,8 @@ Every partition gets as many living, active workers as its replication has copie
 host, spread over the named zones and regions. To balance the load, all partitions are assigned
 together, in two passes:
 
-    keep   eligible members stay, and so do members that are expected back: no needless moves
-    fill   missing members come from the least loaded workers, ties by a hash of partition and node
+    keep   eligible nodes stay, and so do nodes that are expected back: no needless moves
+    fill   missing nodes come from the least loaded workers, ties by a hash of partition and node
 
 After that, while one worker runs at least two partitions more than another, a partition moves from
 the first to the second. Each such move lowers the sum of the squared loads. So the moves end, and a
@@ -112,7 +112,7 @@ class _Assignment:
             self.load.update(latest_set(self.view.epochs.get(partition)))
 
     def keep(self, partition: PartitionId) -> None:
-        """Keep members in their order, as long as the partition can still be spread as required."""
+        """Keep nodes in their order, as long as the partition can still be spread as required."""
         kept: list[PlainNodeId] = []
         for node in latest_set(self.view.epochs.get(partition)):
             if node in self.keepers and self._may_join(kept, node):
@@ -122,16 +122,16 @@ class _Assignment:
 
     def fill(self, partition: PartitionId) -> None:
         """Add the least loaded workers. If there are too few, leave the partition out."""
-        members = self.sets[partition]
-        for _ in range(self.replication.copies - len(members)):
-            possible = [n for n in self.eligible if self._may_join(members, n)]
+        nodes = self.sets[partition]
+        for _ in range(self.replication.copies - len(nodes)):
+            possible = [n for n in self.eligible if self._may_join(nodes, n)]
             if not possible:
                 break
             chosen = min(possible, key=lambda n: (self.load[n], _hash(partition, n)))
-            members.append(chosen)
+            nodes.append(chosen)
             self.load[chosen] += 1
-        if not self._is_satisfied(members):
-            self.load.subtract(members)
+        if not self._is_satisfied(nodes):
+            self.load.subtract(nodes)
             self.load.update(latest_set(self.view.epochs.get(partition)))
             del self.sets[partition]
 
@@ -145,9 +145,7 @@ class _Assignment:
                 return
 
     def result(self) -> dict[PartitionId, WantedReplicas]:
-        return {
-            p: WantedReplicas(self.replication, tuple(members)) for p, members in self.sets.items()
-        }
+        return {p: WantedReplicas(self.replication, tuple(nodes)) for p, nodes in self.sets.items()}
 
     def _move_one(self) -> bool:
         fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))
@@ -162,10 +160,10 @@ class _Assignment:
 
     def _move(self, source: PlainNodeId, target: PlainNodeId) -> bool:
         for partition in self.free:
-            members = self.sets.get(partition, [])
-            if source not in members or target in members:
+            nodes = self.sets.get(partition, [])
+            if source not in nodes or target in nodes:
                 continue
-            moved = [target if member == source else member for member in members]
+            moved = [target if node == source else node for node in nodes]
             if self._is_satisfied(moved):
                 self.sets[partition] = moved
                 self.load[source] -= 1
@@ -173,13 +171,13 @@ class _Assignment:
                 return True
         return False
 
-    def _may_join(self, members: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
-        is_new_host = self.hosts[node] not in self._domains(members, LocationScope.NODE)
-        return is_new_host and self._leaves_room(members, node)
+    def _may_join(self, nodes: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
+        is_new_host = self.hosts[node] not in self._domains(nodes, LocationScope.NODE)
+        return is_new_host and self._leaves_room(nodes, node)
 
-    def _leaves_room(self, members: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
+    def _leaves_room(self, nodes: Sequence[PlainNodeId], node: PlainNodeId) -> bool:
         """Whether the places left after adding `node` are enough for the missing domains."""
-        joined = [*members, node]
+        joined = [*nodes, node]
         copies_left = self.replication.copies - len(joined)
         if copies_left < 0:
             return False
@@ -188,17 +186,16 @@ class _Assignment:
             for scope, factor in self.replication.factors
         )
 
-    def _is_satisfied(self, members: Sequence[PlainNodeId]) -> bool:
-        hosts = self._domains(members, LocationScope.NODE)
-        return len(members) == len(hosts) == self.replication.copies and all(
-            len(self._domains(members, scope)) >= factor
-            for scope, factor in self.replication.factors
+    def _is_satisfied(self, nodes: Sequence[PlainNodeId]) -> bool:
+        hosts = self._domains(nodes, LocationScope.NODE)
+        return len(nodes) == len(hosts) == self.replication.copies and all(
+            len(self._domains(nodes, scope)) >= factor for scope, factor in self.replication.factors
         )
 
-    def _domains(self, members: Sequence[PlainNodeId], scope: LocationScope) -> set[str]:
+    def _domains(self, nodes: Sequence[PlainNodeId], scope: LocationScope) -> set[str]:
         if scope is LocationScope.NODE:
-            return {self.hosts[member] for member in members}
-        return {self.keepers[member].location.domain(scope) for member in members}
+            return {self.hosts[node] for node in nodes}
+        return {self.keepers[node].location.domain(scope) for node in nodes}
 
 
 def _hash(partition: PartitionId, node: PlainNodeId) -> int:

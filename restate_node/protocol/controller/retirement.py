@@ -12,7 +12,7 @@ and continued on any admin node. Only the first remaining step may be taken, bec
 - The node *votes* as long as it has data, and it is *removed* when nothing names it any more.
 
 A dead log server becomes data-loss instead of read-only if an open segment cannot end without it.
-The other members can then end that segment alone (`log.tail`).
+The other nodes can then end that segment alone (`log.tail`).
 
 The further members of a host end with its first (`types.hosts`), so they retire with it. They take
 each step together, or their data would move from one to the other. So do the nodes that an operator
@@ -99,7 +99,7 @@ class Retirement:
         """Those of all nodes that leave with this one, and then this one. Further members come
         before the first member of their host.
         """
-        named = [node for node in self.nodes.members() if node.id in self.together]
+        named = [node for node in self.nodes.all_nodes() if node.id in self.together]
         leaving = {
             one.id: one
             for node in (*named, self.node)
@@ -137,7 +137,7 @@ class Retirement:
         voters = [node for node in self._others() if _votes(node)]
         fragile: list[str] = []
         if _votes(self.node) and len(voters) == 2:
-            fragile.append("metadata members")
+            fragile.append("voters")
         replication = self.logs.configuration.replication
         servers = by_host(new_nodeset_candidates(self._others()))
         loses_server = self.node.has_role(Role.LOG_SERVER) and self.node.host not in servers
@@ -150,13 +150,13 @@ class Retirement:
 
     def _leaving(self) -> frozenset[PlainNodeId]:
         named = self.together | {self.node.id}
-        firsts = (node for node in self.nodes.members() if node.id in named)
+        firsts = (node for node in self.nodes.all_nodes() if node.id in named)
         return named.union(one.id for node in firsts for one in self.nodes.further_members(node))
 
     def _others(self) -> list[Node]:
         """The living nodes that stay."""
         absent = self.dead | self._leaving()
-        return [node for node in self.nodes.members() if node.id not in absent]
+        return [node for node in self.nodes.all_nodes() if node.id not in absent]
 
     def _shortages(self) -> Iterator[str]:
         node, others = self.node, self._others()
@@ -172,7 +172,7 @@ class Retirement:
             yield f"too few living workers would remain ({lacking}); {advice}"
         if _votes(node) and (lacking := self._lacking_voters(of_logs)):
             yield (
-                f"too few living metadata members would remain ({lacking}); start one, or add one "
+                f"too few living voters would remain ({lacking}); start one, or add one "
                 "with `restatectl metadata-server add-node`"
             )
         for role in (Role.ADMIN, Role.HTTP_INGRESS):
@@ -185,9 +185,9 @@ class Retirement:
 
     def _lacking_voters(self, of_logs: ReplicationProperty) -> str | None:
         """The smaller group needs a living majority, and as many copies as the records have."""
-        members = sum(_votes(node) for node in self.nodes.members())
+        nodes = sum(_votes(node) for node in self.nodes.all_nodes())
         living = sum(_votes(node) for node in self._others())
-        needed = max((members - 1) // 2 + 1, min(members, of_logs.copies))
+        needed = max((nodes - 1) // 2 + 1, min(nodes, of_logs.copies))
         return f"available={living} but needed={needed}" if living < needed else None
 
     def _frozen(self) -> Iterator[str]:
@@ -223,9 +223,9 @@ class Retirement:
                     )
 
     def _has_all_records(self, params: ReplicatedParams) -> bool:
-        """Whether the living members include one of every write quorum."""
+        """Whether the living nodes include one of every write quorum."""
         quorum = NodesetChecker(params.nodeset, self.nodes, params.replication)
-        return quorum.proves(quorum.members - self.dead)
+        return quorum.proves(quorum.effective - self.dead)
 
     def _blocks_a_log(self) -> bool:
         """Whether the node is dead, and an open segment has no write quorum without it."""

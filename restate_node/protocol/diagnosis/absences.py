@@ -1,4 +1,4 @@
-"""Rules about members that do not take part, and about the links between the others."""
+"""Rules about nodes that do not take part, and about the links between the others."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def down(situation: Situation) -> Iterator[Finding]:
     if nodes:
         state = f"{by_number(nodes, 'is', 'are')} down"
         start = f"Start {by_number(nodes, 'it', 'them')} again."
-        if all(not situation.hosts[situation.members[n].host] <= set(nodes) for n in nodes):
+        if all(not situation.hosts[situation.nodes[n].host] <= set(nodes) for n in nodes):
             start = "The first member of a host restarts the others. If this lasts, read its log."
         yield _silent(Code.NODE_DOWN, situation, nodes, state, start)
 
@@ -61,8 +61,8 @@ def _silent_zones(
 ) -> dict[str, set[PlainNodeId]]:
     """The zones of these nodes in which no node answers. A single host is reported as a host."""
     zones: dict[str, set[PlainNodeId]] = {}
-    for node, member in situation.members.items():
-        zones.setdefault(str(member.location), set()).add(node)
+    for node, entry in situation.nodes.items():
+        zones.setdefault(str(entry.location), set()).add(node)
     return {
         name: zone
         for name, zone in sorted(zones.items())
@@ -75,7 +75,7 @@ def _silence(situation: Situation, node: PlainNodeId) -> str:
     heard = (answer.peers.silent_ms.get(node) for answer in situation.answers.values())
     silent_ms = min((ms for ms in heard if ms is not None), default=None)
     last = "" if silent_ms is None else f"; last heard {span(silent_ms)} ago"
-    return f"N{node} at {situation.members[node].address}: {situation.silent[node].reason}{last}"
+    return f"N{node} at {situation.nodes[node].address}: {situation.silent[node].reason}{last}"
 
 
 def _without(
@@ -84,7 +84,7 @@ def _without(
     """The action, and how to continue if the nodes never return."""
     voting = situation.voting.intersection(situation.voters)
     if not situation.outage.metadata:
-        firsts = {node: min(situation.hosts[situation.members[node].host]) for node in nodes}
+        firsts = {node: min(situation.hosts[situation.nodes[node].host]) for node in nodes}
         named = node_ids(first if first in nodes else node for node, first in firsts.items())
         command = f"restatectl nodes retire {' '.join(named)}"
         return Remedy(f"{action} {then}", command, RETIREMENT_RISK)
@@ -167,7 +167,7 @@ def broken_links(situation: Situation) -> Iterator[Finding]:
         node_ids(node for pair in pairs for node in pair),
         f"The link {between} is broken: {effect}.",
         (
-            f"N{n} cannot reach N{link.to} at {situation.members[link.to].address}"
+            f"N{n} cannot reach N{link.to} at {situation.nodes[link.to].address}"
             for n, link in links
         ),
         Remedy("Fix the network between these nodes, and then run", WAIT),

@@ -1,7 +1,7 @@
 """Every kind of finding. `docs/troubleshooting.md` is generated from this.
 
 Codes are permanent, because alerts and scripts match them. Among findings of one severity, the
-order here decides: a kind stands before those that it can cause.
+order here decides: a kind comes before those that it can cause.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Code(Enum):
     )
     NOT_JOINED = (
         "The nodes that answer have not joined a cluster since their start.",
-        "New nodes wait until they are [provisioned](cluster.md). A node that was a member waits "
+        "New nodes wait until they are [provisioned](cluster.md). A restarted node waits "
         "for a majority of the metadata servers: start these, or "
         "[continue without them](repair.md#metadata-without-a-majority).",
     )
@@ -57,13 +57,13 @@ class Code(Enum):
         "[retire it](cluster.md#replacing-a-node-that-is-gone).",
     )
     NODE_DOWN = (
-        "No process listens at the address of a member.",
+        "No process listens at the address of a node.",
         "Start the node. If it stops again, its last line says why; see "
         "[Start errors](start-errors.md). "
         "[Retire](cluster.md#replacing-a-node-that-is-gone) a node that will not return.",
     )
     NODE_UNRESPONSIVE = (
-        "A member does not answer in time. It is paused or overloaded, or its machine or its "
+        "A node does not answer in time. It is paused or overloaded, or its machine or its "
         "network is gone.",
         "Look at its process, its machine and the way to it. It is safe to end the process and "
         "start it again.",
@@ -124,12 +124,12 @@ class Code(Enum):
     )
     METADATA_STOPPED = (
         "The metadata store has no leader, although all nodes answer.",
-        "An election takes about a second. If too few members vote, "
+        "An election takes about a second. If too few servers vote, "
         "[continue from one of them](repair.md#metadata-without-a-majority).",
     )
     MEMBER_DOES_NOT_VOTE = (
         "A running metadata server should vote, but does not. Usually it has lost its store.",
-        "Add it again. It then gets the metadata from the other members.",
+        "Add it again. It then gets the metadata from the other voters.",
     )
     LOG_STOPPED = (
         "A log takes no records, although all nodes answer.",
@@ -288,7 +288,7 @@ class Code(Enum):
     )
     MIXED_RELEASES = (
         "The nodes run different releases.",
-        "Finish the [upgrade](upgrading.md). New features begin when all members have them.",
+        "Finish the [upgrade](upgrading.md). New features begin when all nodes have them.",
     )
     NODES_PORT_OPEN = (
         "The admin port or the ingress requires tokens, but any client may use the port for nodes, "

@@ -14,8 +14,8 @@ from restate_node.types.diagnosis.facts import (
     Layout,
     NodeFacts,
     Obstacle,
-    Progress,
     ReplicaFacts,
+    ReplicaPosition,
     VoteFacts,
 )
 from restate_node.types.ids import PlainNodeId
@@ -47,7 +47,7 @@ def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> L
     return Layout(
         nodes.cluster_name,
         (nodes.version, logs.version, table.version),
-        nodes.members(),
+        nodes.all_nodes(),
         len(table.partitions),
         workers if table.replication is None else table.replication.copies,
         wanted,
@@ -72,7 +72,7 @@ def replica_of(status: ProcessorStatus) -> ReplicaFacts:
         status.partition,
         is_leader=status.effective_mode is RunMode.LEADER,
         is_active=status.replay_status is ReplayStatus.ACTIVE,
-        progress=Progress(applied, max(applied, (status.target_tail_lsn or 1) - 1)),
+        progress=ReplicaPosition(applied, max(applied, (status.target_tail_lsn or 1) - 1)),
         problem=status.problem,
         transfer=status.transfer,
         differs_at_lsn=status.differs_at_lsn,
@@ -82,8 +82,8 @@ def replica_of(status: ProcessorStatus) -> ReplicaFacts:
 def vote_of(node: PlainNodeId | None, status: MetadataServerStatus) -> VoteFacts:
     """The facts in the status of that node's metadata server."""
     votes = status.phase is MetadataServerPhase.MEMBER
-    members = tuple(sorted(status.members))
-    return VoteFacts(votes, votes and status.leader == node, members, status.members_version)
+    nodes = tuple(sorted(status.voters))
+    return VoteFacts(votes, votes and status.leader == node, nodes, status.voters_version)
 
 
 def joined(documents: Sequence[ClusterFacts]) -> ClusterFacts:

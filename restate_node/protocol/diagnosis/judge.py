@@ -1,6 +1,6 @@
 """Turns facts into a diagnosis.
 
-Invariant: the verdict is healthy only if every member has answered, the metadata store and every
+Invariant: the verdict is healthy only if every node has answered, the metadata store and every
 partition have a leader, every log has a write quorum, and no rule finds more than a note.
 """
 

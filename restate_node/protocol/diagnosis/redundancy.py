@@ -32,17 +32,17 @@ def metadata_stopped(situation: Situation) -> Iterator[Finding]:
             node_ids(situation.voters),
             f"The metadata store has no leader: {situation.effect}.",
             situation.symptoms(),
-            Remedy("To see its members, run", "restatectl metadata-server list-servers"),
+            Remedy("To see its voters, run", "restatectl metadata-server list-servers"),
         )
 
 
-def members_without_vote(situation: Situation) -> Iterator[Finding]:
+def voters_without_vote(situation: Situation) -> Iterator[Finding]:
     """The repair of lost data also restores the vote."""
     wanted = {
         node
-        for node, member in situation.members.items()
-        if member.has_role(Role.METADATA_SERVER)
-        and member.metadata_server_state is not MetadataServerState.STANDBY
+        for node, entry in situation.nodes.items()
+        if entry.has_role(Role.METADATA_SERVER)
+        and entry.metadata_server_state is not MetadataServerState.STANDBY
     }
     expected = wanted.union(situation.voters).intersection(situation.present)
     voting = situation.voting.intersection(situation.voters)
@@ -52,7 +52,7 @@ def members_without_vote(situation: Situation) -> Iterator[Finding]:
             node_ids(nodes),
             f"{situation.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
             f"store: {situation.effect}.",
-            (f"{len(voting)} of {counted(len(expected), 'member')} vote", *situation.risks()),
+            (f"{len(voting)} of {counted(len(expected), 'server')} vote", *situation.risks()),
             Remedy("To add it again, run", f"restatectl metadata-server add-node N{min(nodes)}"),
         )
 
@@ -61,7 +61,7 @@ def replication_too_high(situation: Situation) -> Iterator[Finding]:
     if not _lowering_helps(situation):
         return
     servers, wanted = _log_servers(situation), situation.layout.log_replication
-    missing, hosts = situation.members.keys() - situation.storing, situation.host_count(servers)
+    missing, hosts = situation.nodes.keys() - situation.storing, situation.host_count(servers)
     able = counted(hosts, "log server" if hosts == len(servers) else "host")
     action = f"Bring {nodes_listed(missing)} back" if missing else "Add a log server"
     yield Code.REPLICATION_TOO_HIGH.finding(
@@ -128,8 +128,8 @@ def too_few_copies(situation: Situation) -> Iterator[Finding]:
 
 def _lacks_copies(situation: Situation, segment: Copies) -> bool:
     wanted = ReplicationProperty.parse(situation.layout.log_replication)
-    members = [situation.members.get(node) for node in segment.nodeset]
-    has_left = any(member is None or member.storage_state in _LEFT for member in members)
+    nodes = [situation.nodes.get(node) for node in segment.nodeset]
+    has_left = any(entry is None or entry.storage_state in _LEFT for entry in nodes)
     return has_left or not ReplicationProperty.parse(segment.replication).survives_as_much_as(
         wanted
     )
@@ -144,7 +144,7 @@ def one_more_failure(situation: Situation) -> Iterator[Finding]:
     servers, copies = _log_servers(situation), _copies(situation.layout.log_replication)
     has_room = situation.host_count(servers) > copies > 1
     will_widen = has_room and any(outage.logs for outage in weak.values())
-    unit = "node" if len(situation.hosts) == len(situation.members) else "host"
+    unit = "node" if len(situation.hosts) == len(situation.nodes) else "host"
     remedy = Remedy("Logs take further log servers by themselves. To wait, run", WAIT)
     yield Code.ONE_MORE_FAILURE.finding(
         Severity.WARNING if will_widen else Severity.NOTE,
@@ -167,7 +167,7 @@ def _more_redundancy(situation: Situation) -> Remedy:
 
 def _log_servers(situation: Situation) -> set[PlainNodeId]:
     """The log servers that a new segment could use."""
-    return {n for n in situation.storing if situation.members[n].storage_state.in_new_nodesets}
+    return {n for n in situation.storing if situation.nodes[n].storage_state.in_new_nodesets}
 
 
 def _copies(replication: str) -> int:
@@ -176,7 +176,7 @@ def _copies(replication: str) -> int:
 
 RULES: Final = (
     metadata_stopped,
-    members_without_vote,
+    voters_without_vote,
     replication_too_high,
     log_stopped,
     too_few_copies,

@@ -148,8 +148,8 @@ def too_few_replicas(situation: Situation) -> Iterator[Finding]:
     partitions = _short_of_replicas(situation) - hindered - situation.outage.partitions
     if not partitions or situation.has_impaired_nodes:
         return
-    wanted, members = situation.layout.replicas, situation.members.values()
-    workers = sum(m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE for m in members)
+    wanted, nodes = situation.layout.replicas, situation.nodes.values()
+    workers = sum(m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE for m in nodes)
     remedy = Remedy("To wait until they have caught up, run", WAIT)
     if 0 < workers < wanted:
         command = f"restatectl config set --partition-replication {workers}"

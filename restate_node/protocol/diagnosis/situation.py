@@ -1,6 +1,6 @@
 """What follows from the facts, for all rules: which nodes take part, and what has stopped.
 
-    members ─┬─ silent
+    nodes ─┬─ silent
              └─ answer ─┬─ starting or stopping
                         └─ ready ─┬─ cut off
                                   └─ present: only their votes, copies and leaders count
@@ -36,7 +36,7 @@ from restate_node.types.nodes import TOMBSTONE, NodesConfiguration, StorageState
 
 SYNC_MS_MAX: Final = 3_000
 """A disk that needs longer for one fsync counts as failed."""
-_NOBODY: Final = frozenset[PlainNodeId]()
+_NO_NODES: Final = frozenset[PlainNodeId]()
 
 
 class Outage(msgspec.Struct, frozen=True):
@@ -66,25 +66,25 @@ class Situation:
     def __init__(self, facts: ClusterFacts, layout: Layout) -> None:
         self.layout = layout
         self.now_ms = facts.taken_at_ms
-        self.members = {member.id: member for member in layout.members}
+        self.nodes = {entry.id: entry for entry in layout.members}
         self.hosts = {
             host: frozenset(node.id for node in nodes)
             for host, nodes in by_host(layout.members).items()
         }
-        ids = {member.name: member.id for member in layout.members}
+        ids = {entry.name: entry.id for entry in layout.members}
         self.answers = {ids[node.name]: node for node in facts.nodes if node.name in ids}
         silences = {silence.name: silence for silence in facts.silences}
         self.silent = {
-            member.id: silences.get(member.name, Silence(member.name, "it was not asked"))
-            for member in layout.members
-            if member.id not in self.answers
+            entry.id: silences.get(entry.name, Silence(entry.name, "it was not asked"))
+            for entry in layout.members
+            if entry.id not in self.answers
         }
         ready = {n: a for n, a in sorted(self.answers.items()) if a.is_ready and not a.is_stopping}
         self.present = _largest_side(ready)
         self.cut_off = frozenset(ready.keys() - self.present.keys())
-        self.absent = frozenset(self.members.keys() - self.present.keys())
+        self.absent = frozenset(self.nodes.keys() - self.present.keys())
         self.lost = frozenset(
-            member.id for member in layout.members if member.storage_state is StorageState.DATA_LOSS
+            entry.id for entry in layout.members if entry.storage_state is StorageState.DATA_LOSS
         )
         self.full = frozenset(node for node, answer in self.present.items() if answer.disk.is_full)
         self.failed = frozenset(n for n, answer in self.present.items() if _has_failed(answer))
@@ -112,7 +112,7 @@ class Situation:
     @property
     def has_impaired_nodes(self) -> bool:
         """Whether a finding about nodes explains what has stopped."""
-        return self.storing != self.members.keys()
+        return self.storing != self.nodes.keys()
 
     def all_replicas(self) -> Iterator[tuple[PlainNodeId, ReplicaFacts]]:
         """The replicas on present nodes."""
@@ -136,12 +136,12 @@ class Situation:
         return replica.earlier.applied_lsn == replica.progress.applied_lsn < last_lsn
 
     def host_count(self, nodes: Collection[PlainNodeId]) -> int:
-        """How many copies these members can hold."""
-        return len({self.members[node].host for node in nodes})
+        """How many copies these nodes can hold."""
+        return len({self.nodes[node].host for node in nodes})
 
     def quorum(self, nodeset: Collection[PlainNodeId], replication: str) -> NodesetChecker:
-        """The quorums of a nodeset. Those of its nodes that are no members have been removed."""
-        nodes = {node: self.members.get(node, TOMBSTONE) for node in nodeset}
+        """The quorums of a nodeset. Its unknown nodes count as removed."""
+        nodes = {node: self.nodes.get(node, TOMBSTONE) for node in nodeset}
         configuration = NodesConfiguration(Version(1), self.layout.cluster_name, nodes)
         return NodesetChecker(nodeset, configuration, ReplicationProperty.parse(replication))
 
@@ -149,13 +149,13 @@ class Situation:
 
     def outage_without(self, node: PlainNodeId) -> Outage:
         """What would stay stopped if the host of this node failed, too."""
-        host, numbers = self.hosts[self.members[node].host], range(self.layout.partitions)
+        host, numbers = self.hosts[self.nodes[node].host], range(self.layout.partitions)
         alone = (n for n in numbers if (active := self.active(n)) and active <= host)
         return Outage(self._lacks_majority(host), self._logs_without(host), frozenset(alone))
 
     def weak_points(self) -> dict[PlainNodeId, Outage]:
         """The hosts that the cluster cannot do without, each by its first present node."""
-        hosts = by_host(self.members[node] for node in self.present).values()
+        hosts = by_host(self.nodes[node] for node in self.present).values()
         firsts = (nodes[0].id for nodes in hosts)
         return {node: outage for node in firsts if (outage := self.outage_without(node))}
 
@@ -198,7 +198,7 @@ class Situation:
         if self.outage.metadata:
             voting = self.voting.intersection(self.voters)
             count = f"{len(voting)} of {len(self.voters)}" if self.voters else "none"
-            yield f"the metadata store has no leader or no majority: {count} of its members vote"
+            yield f"the metadata store has no leader or no majority: {count} of its servers vote"
         if logs := self.outage.logs:
             yield f"{some('log', logs)} {by_number(logs, 'has', 'have')} too few log servers"
         if partitions := self.outage.partitions:
@@ -213,17 +213,17 @@ class Situation:
             alike[str(outage)].append(node)
         for outage, nodes in alike.items():
             which = by_number(nodes, "", "one of ") + nodes_listed(nodes)
-            is_shared = any(len(self.hosts[self.members[node].host]) > 1 for node in nodes)
+            is_shared = any(len(self.hosts[self.nodes[node].host]) > 1 for node in nodes)
             yield f"without {'the host of ' * is_shared}{which}, {outage} would stop"
 
     def named(self, nodes: Collection[PlainNodeId]) -> str:
         """`N3 (node-3)`, `N3 and N6 (all members of node-3)`, or only the ids of many nodes."""
-        whole = [host for host, members in self.hosts.items() if members.issubset(nodes)]
+        whole = [host for host, known in self.hosts.items() if known.issubset(nodes)]
         if len(whole) == self.host_count(nodes) < len(nodes):
             return f"{nodes_listed(nodes)} (all members of {listed(whole)})"
         if len(nodes) > 2:
             return f"{counted(len(nodes), 'node')} ({nodes_listed(nodes)})"
-        return listed(f"N{node} ({self.members[node].name})" for node in sorted(nodes))
+        return listed(f"N{node} ({self.nodes[node].name})" for node in sorted(nodes))
 
     # ------------------------------------------------------------ inside
 
@@ -236,10 +236,10 @@ class Situation:
         replicas = self.replicas[partition].items()
         return any(replica.is_leader and node not in self.full for node, replica in replicas)
 
-    def _lacks_majority(self, without: frozenset[PlainNodeId] = _NOBODY) -> bool:
+    def _lacks_majority(self, without: frozenset[PlainNodeId] = _NO_NODES) -> bool:
         return 2 * len(self.voting.intersection(self.voters) - without) <= len(self.voters)
 
-    def _logs_without(self, host: frozenset[PlainNodeId] = _NOBODY) -> frozenset[int]:
+    def _logs_without(self, host: frozenset[PlainNodeId] = _NO_NODES) -> frozenset[int]:
         segments = (one for one in self.layout.open_segments if not self._takes_records(one, host))
         return frozenset(log for segment in segments for log in segment.logs)
 

@@ -135,12 +135,12 @@ def options(situation: Situation) -> Iterator[Finding]:
 
 def releases(situation: Situation) -> Iterator[Finding]:
     """A note, so that `doctor --wait` can pace a rolling upgrade."""
-    members = situation.members.items()
-    by_release = _by_value((n, release_of(m.binary_version)) for n, m in members)
+    known = situation.nodes.items()
+    by_release = _by_value((n, release_of(m.binary_version)) for n, m in known)
     if len(by_release) > 1:
         yield Code.MIXED_RELEASES.finding(
             Severity.NOTE,
-            node_ids(situation.members),
+            node_ids(situation.nodes),
             f"The nodes run the releases {listed(sorted(by_release))}: "
             f"{situation.despite_calls('new features wait for the last upgrade')}.",
             (
@@ -158,7 +158,7 @@ def side_doors(situation: Situation) -> Iterator[Finding]:
             node_ids(nodes),
             f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
             "can do everything without a token.",
-            (f"N{node} is at {situation.members[node].address}" for node in sorted(nodes)),
+            (f"N{node} is at {situation.nodes[node].address}" for node in sorted(nodes)),
             Remedy("Set cluster-secret on all nodes, and then run", WAIT),
         )
 

@@ -31,7 +31,7 @@ def is_cut_off(
     """`led` has the leader and the end of the log of each partition whose leader is alive."""
     if not missing:
         return False
-    hosts = by_host(nodes.members()).values()
+    hosts = by_host(nodes.all_nodes()).values()
     if 2 * sum(all(node.id in missing for node in host) for host in hosts) < len(hosts):
         return False
     return not any(
@@ -44,4 +44,4 @@ def _takes_records(tail: Segment, nodes: NodesConfiguration, missing: Set[PlainN
         return isinstance(tail, InMemorySegment)
     params = tail.params
     checker = NodesetChecker(params.nodeset, nodes, params.replication)
-    return params.sequencer.id not in missing and checker.write_quorum(checker.members - missing)
+    return params.sequencer.id not in missing and checker.write_quorum(checker.effective - missing)

@@ -1,7 +1,7 @@
 """The failure detector: each node decides for itself, from gossip, which nodes are alive.
 
-Every tick a node increments its own beat, and sends the newest known beats of all members to two
-random peers. A member whose beat has not risen for `failure_threshold` ticks is dead. While the
+Every tick a node increments its own beat, and sends the newest known beats of all nodes to two
+random peers. A node whose beat has not risen for `failure_threshold` ticks is dead. While the
 connection to it stays open, the limit is three times as long. Other nodes pass the beats on. So two
 nodes that cannot reach each other still consider each other alive, and `gossip.links` finds them a
 detour.
@@ -23,7 +23,7 @@ It doubts this node before it declares others dead:
   * nothing depends on wall clocks: `clock_skew` compares them for operators only.
 
 Invariants: the known beat of a generation never goes down; the own state depends on the own phase
-only; a message carries at most one beat per member and a bounded number of leaderships.
+only; a message carries at most one beat per node and a bounded number of leaderships.
 
 Sans-io: the driver is `cluster.membership`, which passes monotonic time in seconds as `now`.
 """
@@ -73,7 +73,7 @@ URGENT_PEERS_MAX: Final = 32
 
 
 class FailureDetector:
-    """One node's view of all members. Every event returns what to do now."""
+    """One node's view of all nodes. Every event returns what to do now."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class FailureDetector:
         return bool(self._peers) and self._time.at(now) - self._received_at > self._lonely_s
 
     def states(self) -> dict[PlainNodeId, NodeLiveness]:
-        """The state of every member, this node included."""
+        """The state of every node, this node included."""
         states = {node: peer.state for node, peer in self._peers.items()}
         states[self._me.node.id] = _own_state(self._me.phase)
         return states
@@ -154,19 +154,19 @@ class FailureDetector:
 
     # ------------------------------------------------------------ events
 
-    def members_changed(
-        self, members: Iterable[GenerationalNodeId], now: float, unix_ms: int
+    def nodes_changed(
+        self, nodes: Iterable[GenerationalNodeId], now: float, unix_ms: int
     ) -> list[Effect]:
-        """Use the members of the nodes configuration: ask new ones, and forget former ones."""
+        """Use the nodes of the nodes configuration: ask new ones, and forget former ones."""
         at = self._time.at(now)
         before = self._peers
         self._peers = {}
-        for member in members:
-            if member.id == self._me.node.id:
+        for entry in nodes:
+            if entry.id == self._me.node.id:
                 continue
-            record = before.get(member.id) or PeerRecord(member, at)
-            record.member_changed(member, at)
-            self._peers[member.id] = record
+            record = before.get(entry.id) or PeerRecord(entry, at)
+            record.node_changed(entry, at)
+            self._peers[entry.id] = record
         for node in self._full_since.keys() - {*self._peers, self._me.node.id}:
             del self._full_since[node]
         unknown = [node for node in self._peers if node not in before][:ASKED_PEERS_MAX]
@@ -174,7 +174,7 @@ class FailureDetector:
         return [self._states_changed(), *asked]
 
     def received(self, gossip: Gossip, now: float) -> list[Effect]:
-        """Merge the gossip of a peer. Gossip of non-members and of former processes is dropped."""
+        """Merge the gossip of a peer. Gossip of strangers and of former processes is dropped."""
         sender = self._peers.get(gossip.sender.node.id)
         if sender is None or _is_older_life(gossip.sender, sender):
             return []

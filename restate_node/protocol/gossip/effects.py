@@ -32,14 +32,14 @@ class Probe(msgspec.Struct, frozen=True):
 
 
 class LinksChanged(msgspec.Struct, frozen=True):
-    """The broken links of all living members, and the peers that this node cannot call at all."""
+    """The broken links of all living nodes, and the peers that this node cannot call at all."""
 
     broken: tuple[BrokenLink, ...] = ()
     out_of_reach: frozenset[PlainNodeId] = frozenset()
 
 
 class StatesChanged(msgspec.Struct, frozen=True):
-    """The state of every member, this node included. `alive` lists the living generations."""
+    """The state of every node, this node included. `alive` lists the living generations."""
 
     states: Mapping[PlainNodeId, NodeLiveness]
     alive: frozenset[GenerationalNodeId]

@@ -52,7 +52,7 @@ class _Link:
 
 
 class Links:
-    """The links from one node to all other members."""
+    """The links from one node to all other nodes."""
 
     def __init__(self, me: PlainNodeId, rules: LinkRules, rng: Random) -> None:
         self._me = me

@@ -1,6 +1,6 @@
 """The state of one peer, as this node sees it.
 
-        (member appears)
+        (node appears)
               │
               ▼         heard, ready            silent too long
            SUSPECT ───────────────────▶ ALIVE ──────────────────▶ DEAD
@@ -11,7 +11,7 @@
 
 *Heard* means that the beat rose. A message from the node itself proves that it lives. A relayed
 beat proves it only if it is higher than one that was received before: the first relayed beat that a
-new member gets may be of a node that died long ago.
+new node gets may be of a node that died long ago.
 
 A busy node must not count as dead. When a process ends, its machine closes the connections. So a
 silent node whose connection stays open is probably busy, and its limit is three times as long. If
@@ -52,7 +52,7 @@ class JudgingRules(msgspec.Struct, frozen=True):
 
 
 class PeerRecord:
-    """Everything known of one other member."""
+    """Everything known of one other node."""
 
     __slots__ = (
         "_known_since",
@@ -102,7 +102,7 @@ class PeerRecord:
         """When this generation was last heard, or when this node began to wait for it."""
         return self._known_since if self.heard_at is None else self.heard_at
 
-    def member_changed(self, node: GenerationalNodeId, at: float) -> None:
+    def node_changed(self, node: GenerationalNodeId, at: float) -> None:
         """Adopt the generation from the nodes configuration, unless a newer one is known."""
         if node.generation > self.node.generation:
             self._begin(node, 0, at)

@@ -43,13 +43,13 @@ def shortened(error_code: str, message: str) -> str:
     return " ".join(message[:MESSAGE_CHARACTERS_MAX].split())
 
 
-class _Cause(NamedTuple):
+class _TallyKey(NamedTuple):
     blame: Blame
     deployment: str
     handler: str
 
 
-class _Entry(NamedTuple):
+class _TallyEntry(NamedTuple):
     since_ms: int
     expires_ms: int
 
@@ -57,7 +57,9 @@ class _Entry(NamedTuple):
 @dataclass(slots=True)
 class _Group:
     last: AttemptFailure
-    entries: dict[RawInvocationId, _Entry] = field(default_factory=dict[RawInvocationId, _Entry])
+    entries: dict[RawInvocationId, _TallyEntry] = field(
+        default_factory=dict[RawInvocationId, _TallyEntry]
+    )
     """In the order of their first failures."""
     is_reached: bool = False
     """Another attempt has reached the handler since the last failure."""
@@ -67,9 +69,9 @@ class FailureTally:
     """One for each worker."""
 
     def __init__(self) -> None:
-        self.causes: dict[RawInvocationId, _Cause] = {}
+        self.causes: dict[RawInvocationId, _TallyKey] = {}
         """While this is empty, callers may leave out `reached` and `forget`."""
-        self._groups: dict[_Cause, _Group] = {}
+        self._groups: dict[_TallyKey, _Group] = {}
 
     def failed(
         self,
@@ -82,7 +84,7 @@ class FailureTally:
         """An attempt has failed, and the next one follows after the delay. `called` are the
         deployment and the handler.
         """
-        cause = _Cause(blame_of(failure.error_code), *called)
+        cause = _TallyKey(blame_of(failure.error_code), *called)
         if self.causes.get(invocation) != cause:
             self.forget(invocation)
             self._expire(cause, now_ms)
@@ -91,12 +93,12 @@ class FailureTally:
         group = self._groups.setdefault(cause, _Group(failure))
         group.last, group.is_reached = failure, False
         since_ms, _ = group.entries.get(invocation, (now_ms, 0))
-        group.entries[invocation] = _Entry(since_ms, now_ms + delay_ms + GRACE_MS)
+        group.entries[invocation] = _TallyEntry(since_ms, now_ms + delay_ms + GRACE_MS)
         self.causes[invocation] = cause
 
     def reached(self, called: tuple[str, str]) -> None:
         """An attempt has added to the journal, so its deployment works."""
-        if (group := self._groups.get(_Cause(Blame.DEPLOYMENT, *called))) is not None:
+        if (group := self._groups.get(_TallyKey(Blame.DEPLOYMENT, *called))) is not None:
             group.is_reached = True
 
     def forget(self, invocation: RawInvocationId) -> None:
@@ -125,7 +127,7 @@ class FailureTally:
             )
         return found
 
-    def _expire(self, cause: _Cause, now_ms: int) -> None:
+    def _expire(self, cause: _TallyKey, now_ms: int) -> None:
         while cause in self._groups:
             oldest, entry = next(iter(self._groups[cause].entries.items()))
             if entry.expires_ms > now_ms:

@@ -1,24 +1,24 @@
 """Chooses the log servers for the next segment of a log.
 
     target = max(configured size, 2r - 1, r + 1), at most 128          r: copies
-    order  = own node, members of the previous nodeset, then the least used, in turn
+    order  = own node, nodes of the previous nodeset, then the least used, in turn
 
-The writer's own node comes first, because a copy there needs no network. Previous members come
+The writer's own node comes first, because a copy there needs no network. Previous nodes come
 next, because they already have the latest records. With zones or regions, every domain of the
-largest named scope provides the same number of members, or all that it has. So the loss of any
+largest named scope provides the same number of nodes, or all that it has. So the loss of any
 domain has the same effect.
 
 Each writer spreads its own logs evenly, and the controller spreads the writers. A count of all logs
 would send all writers to the same log server at once. Among equally used log servers, the second
 writer of a location begins with the second log server of each location, and so on. Use only decides
-about new members, so it never moves a log.
+about new nodes, so it never moves a log.
 
 Candidates are log servers in storage state read-write, and of each host only the first in that
 order: a second one would write the same disk again. Those with a full disk are left out if the
-others can form a write quorum. Dead ones usually come back, so they may be members. They are left
+others can form a write quorum. Dead ones usually come back, so they may be nodes. They are left
 out if the segment would need them: it would stop the log, and no command could replace it.
 
-Invariants: the living members are a write quorum and an f-majority. A nodeset that is passed as
+Invariants: the living nodes are a write quorum and an f-majority. A nodeset that is passed as
 the previous one is chosen again, whatever the use.
 
 Used by all code that extends a chain, and by `protocol.log.placement`.
@@ -41,13 +41,13 @@ from restate_node.types.log.storage_rules import shared_hosts_text
 from restate_node.types.nodes import Node, NodeLocation, NodesConfiguration, by_host
 
 NODESET_SIZE_MAX = 128
-"""Maximum number of members."""
+"""Maximum number of nodes."""
 
 _HASH_SEED = 14712721395741015273
 
 
 class Nodeset(msgspec.Struct, frozen=True):
-    """The chosen members, in order of preference."""
+    """The chosen nodes, in order of preference."""
 
     nodes: tuple[PlainNodeId, ...]
 
@@ -109,9 +109,9 @@ def _works(
     nodes: NodesConfiguration,
     dead: Collection[PlainNodeId],
 ) -> bool:
-    """Whether the living members can store records, and seal the segment."""
+    """Whether the living nodes can store records, and seal the segment."""
     quorum = NodesetChecker(nodeset.nodes, nodes, replication)
-    living = quorum.members.difference(dead)
+    living = quorum.effective.difference(dead)
     return quorum.write_quorum(living) and quorum.f_majority(living).passed
 
 
@@ -143,7 +143,7 @@ def _select(
         if node.storage_state.in_new_nodesets and node.id not in excluded
     ]
     target = nodeset_size(replication, size_target)
-    hosts = [min(members, key=preference) for members in by_host(candidates).values()]
+    hosts = [min(known, key=preference) for known in by_host(candidates).values()]
     chosen = tuple(node.id for node in _choose(hosts, replication, target, preference))
     if NodesetChecker(chosen, nodes, replication).write_quorum(chosen):
         return Nodeset(chosen)
@@ -155,7 +155,7 @@ def _select(
 
 
 def nodeset_size(replication: ReplicationProperty, configured: int) -> int:
-    """The number of members to choose."""
+    """The number of nodes to choose."""
     copies = replication.copies
     return min(NODESET_SIZE_MAX, max(configured, 2 * copies - 1, copies + 1))
 

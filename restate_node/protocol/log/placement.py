@@ -6,10 +6,10 @@ log servers.
 
 A reconfiguration costs a seal, so a different nodeset alone is no reason for one. It is a reason if
 the new nodeset is at least as large, or if the current one includes a log server that is not
-read-write, or has too few members whose disks are not full. The second rule matters when an
+read-write, or has too few nodes whose disks are not full. The second rule matters when an
 operator drains one of three log servers: the log continues on the other two, instead of writing to
 the server that is being drained. The new nodeset always satisfies the replication property;
-otherwise nothing changes. Nor does it while too many members are dead to complete a seal: the log
+otherwise nothing changes. Nor does it while too many nodes are dead to complete a seal: the log
 may still take appends, and half a seal would stop it.
 
 A log that an operator has sealed stays sealed until the next append. A log that readers have closed
@@ -105,10 +105,10 @@ def judge_log(
 def missed_for_seal(
     params: ReplicatedParams, nodes: NodesConfiguration, dead: Collection[PlainNodeId]
 ) -> frozenset[PlainNodeId]:
-    """The dead members, if the others are no f-majority."""
+    """The dead nodes, if the others are no f-majority."""
     quorum = NodesetChecker(params.nodeset, nodes, params.replication)
-    missed = quorum.members.intersection(dead)
-    return frozenset() if quorum.f_majority(quorum.members - missed).passed else missed
+    missed = quorum.effective.intersection(dead)
+    return frozenset() if quorum.f_majority(quorum.effective - missed).passed else missed
 
 
 def _cause(

@@ -3,20 +3,20 @@
     write quorum   enough copies in enough places: the record survives what the replication promises
     f-majority     so many log servers answered that the others cannot form a write quorum
 
-With replication `{node: r}` and n members, any r nodes are a write quorum, and any n - r + 1 an
+With replication `{node: r}` and n nodes, any r nodes are a write quorum, and any n - r + 1 an
 f-majority. With zones or regions, a write quorum must be complete in *every* named scope, and an
-f-majority in *one*. An f-majority counts whole failure domains, in which all members have answered.
+f-majority in *one*. An f-majority counts whole failure domains, in which all nodes have answered.
 
-The scope `node` counts hosts. If two members of a nodeset share one, hosts are a scope like zones,
+The scope `node` counts hosts. If two nodes of a nodeset share one, hosts are a scope like zones,
 with a factor of r.
 
-Members that lost their data still answer, but their "I do not have it" proves nothing. A domain
-with only such members counts separately: an f-majority that needs it is one *with risk*. A domain
-that also has healthy members never counts. Disabled and removed members are known to be empty and
+Nodes that lost their data still answer, but their "I do not have it" proves nothing. A domain
+with only such nodes counts separately: an f-majority that needs it is one *with risk*. A domain
+that also has healthy nodes never counts. Disabled and removed nodes are known to be empty and
 never count.
 
 Both quorums follow the current storage states. `proves` does not. It considers every write quorum
-that the nodeset may have formed at any time. It treats members as silent if their data is lost or
+that the nodeset may have formed at any time. It treats nodes as silent if their data is lost or
 if they count as empty. It is for procedures that must act although no write quorum is left.
 
 Invariant: every write quorum intersects every f-majority that passes (tests check all cases).
@@ -37,7 +37,7 @@ from restate_node.types.nodes import NodeLocation, NodesConfiguration
 
 
 class FMajority(Enum):
-    """How reliably the answers of some members represent all members."""
+    """How reliably the answers of some nodes represent all nodes."""
 
     SUCCESS = "success"
     SUCCESS_WITH_RISK = "success-with-risk"
@@ -51,7 +51,7 @@ class FMajority(Enum):
 
 
 class _Scope(msgspec.Struct, frozen=True):
-    """The failure domains of one scope, separated by the reliability of their members' answers."""
+    """The failure domains of one scope, separated by the reliability of their nodes' answers."""
 
     factor: int
     domains: tuple[frozenset[PlainNodeId], ...]
@@ -90,7 +90,7 @@ class NodesetChecker:
         "_node_needed",
         "_nodeset",
         "_scopes",
-        "members",
+        "effective",
         "readable",
         "replication",
         "writable",
@@ -105,28 +105,28 @@ class NodesetChecker:
         states = {node: nodes.storage_state(node) for node in nodeset}
         self._nodeset = frozenset(states)
         self.replication = replication
-        self.members = frozenset(n for n, state in states.items() if not state.empty)
-        """The nodeset without members that are known to be empty."""
+        self.effective = frozenset(n for n, state in states.items() if not state.empty)
+        """The nodeset without nodes that are known to be empty."""
         self.writable = frozenset(n for n, state in states.items() if state.can_write)
-        """Members that accept stores."""
+        """Nodes that accept stores."""
         self.readable = frozenset(n for n, state in states.items() if state.readable)
-        """Members that can answer reads."""
-        self._authoritative = frozenset(n for n in self.members if states[n].authoritative)
-        self._lost = self.members - self._authoritative
+        """Nodes that can answer reads."""
+        self._authoritative = frozenset(n for n in self.effective if states[n].authoritative)
+        self._lost = self.effective - self._authoritative
         self._copies = replication.copies
-        self._node_needed = max(1, len(self.members) - self._copies + 1)
+        self._node_needed = max(1, len(self.effective) - self._copies + 1)
         factors = [pair for pair in replication.factors if pair[0] is not LocationScope.NODE]
-        if len({_domain(member, LocationScope.NODE, nodes) for member in states}) < len(states):
+        if len({_domain(entry, LocationScope.NODE, nodes) for entry in states}) < len(states):
             factors.append((LocationScope.NODE, self._copies))
         self._scopes = tuple(self._scope(scope, factor, nodes) for scope, factor in factors)
         self._domains = tuple(
-            (factor, {member: _former_domain(member, scope, nodes) for member in states})
+            (factor, {entry: _former_domain(entry, scope, nodes) for entry in states})
             for scope, factor in factors
         )
 
     def write_quorum(self, nodes: Iterable[PlainNodeId]) -> bool:
         """Whether `nodes` have enough copies in enough places."""
-        holders = self.members.intersection(nodes)
+        holders = self.effective.intersection(nodes)
         if len(holders) < self._copies:
             return False
         if not self._scopes:  # the usual case: called for every acknowledgement
@@ -135,7 +135,7 @@ class NodesetChecker:
 
     def f_majority(self, nodes: Iterable[PlainNodeId]) -> FMajority:
         """How reliably `nodes` represent the whole nodeset."""
-        answered = self.members.intersection(nodes)
+        answered = self.effective.intersection(nodes)
         found = [self._node_majority(answered)]
         found.extend(scope.majority(answered) for scope in self._scopes)
         if FMajority.SUCCESS in found:
@@ -147,7 +147,7 @@ class NodesetChecker:
         return FMajority.NONE
 
     def proves(self, nodes: Iterable[PlainNodeId]) -> bool:
-        """Whether `nodes` include a reliable member of every write quorum that ever existed. Then a
+        """Whether `nodes` include a reliable node of every write quorum that ever existed. Then a
         record that they do not have was never acknowledged, and a record that they reject never
         will be.
         """
@@ -163,10 +163,10 @@ class NodesetChecker:
     def exhausted_by(
         self, nodes: Iterable[PlainNodeId], repairable: Collection[PlainNodeId] = ()
     ) -> bool:
-        """Whether the writable members are too few for a write quorum, and `nodes` include all of
+        """Whether the writable nodes are too few for a write quorum, and `nodes` include all of
         them.
 
-        `repairable` are members that accept stores now, although the nodes configuration says
+        `repairable` are nodes that accept stores now, although the nodes configuration says
         otherwise.
         """
         takers = self.writable.union(repairable)
@@ -182,9 +182,9 @@ class NodesetChecker:
 
     def _scope(self, scope: LocationScope, factor: int, nodes: NodesConfiguration) -> _Scope:
         by_domain: dict[str | PlainNodeId, set[PlainNodeId]] = {}
-        for member in self.members:
-            by_domain.setdefault(_domain(member, scope, nodes), set()).add(member)
-        domains = tuple(frozenset(members) for members in by_domain.values())
+        for node in self.effective:
+            by_domain.setdefault(_domain(node, scope, nodes), set()).add(node)
+        domains = tuple(frozenset(known) for known in by_domain.values())
         return _Scope(
             factor=factor,
             domains=domains,
@@ -194,19 +194,19 @@ class NodesetChecker:
 
 
 def _domain(
-    member: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
+    entry: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
 ) -> str | PlainNodeId:
     """An unknown node accepts no stores. As its own host, it only makes f-majorities larger."""
-    node = nodes.node(member)
+    node = nodes.node(entry)
     if scope is LocationScope.NODE:
-        return member if node is None else node.host
+        return entry if node is None else node.host
     return (NodeLocation() if node is None else node.location).domain(scope)
 
 
 def _former_domain(
-    member: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
+    node: PlainNodeId, scope: LocationScope, nodes: NodesConfiguration
 ) -> str | PlainNodeId:
-    """The failure domain of a member. The location of a removed node is unknown, so in the worst
+    """The failure domain of a node. The location of a removed node is unknown, so in the worst
     case it was in a domain of its own.
     """
-    return member if nodes.is_tombstone(member) else _domain(member, scope, nodes)
+    return node if nodes.is_tombstone(node) else _domain(node, scope, nodes)

@@ -1,4 +1,4 @@
-"""The maximum size of a record: the configured one, or less if a member of the cluster accepts
+"""The maximum size of a record: the configured one, or less if a node of the cluster accepts
 less.
 
 Nodes of format 1 close connections that carry frames above their limit. So records above
@@ -42,7 +42,7 @@ class RecordLimit(msgspec.Struct, frozen=True):
     def check(self, size_bytes: int) -> None:
         """Check the size of a record. Raises RecordTooLarge."""
         if size_bytes <= self.configured_bytes and size_bytes <= RECORD_BYTES_MAX_AT_FIRST:
-            return  # small enough for every version, so the members need not be checked
+            return  # small enough for every version, so the nodes need not be checked
         allowed = self.bytes_max
         if size_bytes <= allowed:
             return

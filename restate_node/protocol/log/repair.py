@@ -18,14 +18,14 @@ that lost data can still prove that it has a record, but not that a record does 
 without any copy are not lost until all log servers have answered: `DataUnavailable` names the
 missing ones.
 
-If the configuration (not silence) leaves too few writable members, or has lowered the replication,
-the plan stores the records on all members that it is given. This requires a tail that is valid
+If the configuration (not silence) leaves too few writable nodes, or has lowered the replication,
+the plan stores the records on all nodes that it is given. This requires a tail that is valid
 without the write quorum, as `tail` explains. Otherwise the result is `TooFewTargets`.
 
 A repair can be repeated, interrupted, and run twice at the same time, because it only copies
 existing records.
 
-Driven by the repair procedure of `bifrost`: GetDigest to all readable members, then per step
+Driven by the repair procedure of `bifrost`: GetDigest to all readable nodes, then per step
 GetRecords (beyond the global tail) and Store (repair).
 """
 

@@ -11,7 +11,7 @@ in flight.
 
 This bound is not yet the tail, which `tail` (and `repair`) must find.
 
-Driven by the seal procedure of `bifrost`. It sends Seal to all effective members of the nodeset,
+Driven by the seal procedure of `bifrost`. It sends Seal to all effective nodes of the nodeset,
 with a few attempts each, and passes the answers to this module.
 """
 
@@ -54,7 +54,7 @@ class SealTally:
     __slots__ = ("_failed", "_known_global_tail", "_max_local_tail", "_nodes", "_quorum", "_sealed")
 
     def __init__(self, quorum: NodesetChecker, nodes: Iterable[PlainNodeId]) -> None:
-        """`nodes` are the effective members of the nodeset. All of them receive the request."""
+        """`nodes` are the effective nodes of the nodeset. All of them receive the request."""
         self._quorum = quorum
         self._nodes = frozenset(nodes)
         self._sealed: set[PlainNodeId] = set()

@@ -7,8 +7,8 @@ records would keep both until they are trimmed, which may be never:
     raised   | 0: {node: 2} [N1, N2, N3] | 1: {node: 2} [N1, N2, N3] | open
     N1 gone  | 0: {node: 2} [N2, N3]     | 1: {node: 2} [N2, N3]     | open
 
-A segment moves if it has fewer copies than the cluster's replication, or a member that is gone,
-disabled or removed. It also takes a lower replication if its living members cannot satisfy its own:
+A segment moves if it has fewer copies than the cluster's replication, or a node that is gone,
+disabled or removed. It also takes a lower replication if its living nodes cannot satisfy its own:
 its last records may then have fewer copies (`tail`), and it could not be trimmed.
 
 A move needs no quorum of the former nodeset. The chain has fixed the end of the segment, and below
@@ -16,7 +16,7 @@ it each offset has one permanent value. So any copy is a valid source, as in `se
 
 Invariants: the chain names the new nodeset only when the targets have all records, and the targets
 alone satisfy the new replication. A move deletes no record: nodes with an older chain still read
-from the former nodeset, and would take a trim there for a trim of the log. So members that will
+from the former nodeset, and would take a trim there for a trim of the log. So nodes that will
 serve again stay in the nodeset, where later trims reach them.
 
 Driven by `bifrost.segment_mover`.
@@ -55,10 +55,10 @@ class SegmentMove(msgspec.Struct, frozen=True):
 
 
 def can_move_segments(nodes: NodesConfiguration, leaving: Collection[PlainNodeId] = ()) -> bool:
-    """Whether all members that stay follow a move. Earlier releases keep the first nodeset."""
+    """Whether all nodes that stay follow a move. Earlier releases keep the first nodeset."""
     staying = {
         node.id: node
-        for node in nodes.members()
+        for node in nodes.all_nodes()
         if node.id not in leaving and node.storage_state is not StorageState.GONE
     }
     return cluster_format(replace(nodes, nodes=staying)) >= Feature.MOVED_SEGMENTS.since
@@ -77,7 +77,7 @@ def next_move(
     """The move of the newest segment that needs one and begins before that LSN. Older segments can
     wait, because they are trimmed first.
 
-    Without `follows_replication`, only members that have left cause a move.
+    Without `follows_replication`, only nodes that have left cause a move.
     """
     chain, configuration = logs.chain(log), logs.configuration
     if chain is None or configuration.kind is not ProviderKind.REPLICATED:
@@ -87,7 +87,7 @@ def next_move(
         params, end = segment.params, chain.end_of(segment)
         if end is None or (before is not None and segment.base_lsn >= before):
             continue
-        reason = _members_cause(params, nodes)
+        reason = _nodeset_cause(params, nodes)
         if reason is None and follows_replication:
             reason = _replication_cause(params, wanted, nodes, dead)
         if reason is None:
@@ -104,7 +104,7 @@ def next_move(
     return None
 
 
-def _members_cause(params: ReplicatedParams, nodes: NodesConfiguration) -> str | None:
+def _nodeset_cause(params: ReplicatedParams, nodes: NodesConfiguration) -> str | None:
     left = [node for node in params.nodeset if nodes.storage_state(node) in LEFT]
     return f"{nodes_text(left)} will not serve again" if left else None
 
@@ -123,7 +123,7 @@ def _replication_cause(
     quorum = NodesetChecker(params.nodeset, nodes, present)
     if quorum.write_quorum(quorum.writable.difference(dead)):
         return None
-    return f"replication falls from {present} to {wanted}, and too few members answer"
+    return f"replication falls from {present} to {wanted}, and too few nodes answer"
 
 
 def _moved(
@@ -133,7 +133,7 @@ def _moved(
     nodes: NodesConfiguration,
     dead: Collection[PlainNodeId],
 ) -> ReplicatedParams:
-    """Former members stay, unless so many are silent that no node could learn the trim point."""
+    """Former nodes stay, unless so many are silent that no node could learn the trim point."""
     kept = [node for node in params.nodeset if nodes.storage_state(node) not in LEFT]
     nodeset = tuple(dict.fromkeys((*targets, *kept)))
     quorum = NodesetChecker(nodeset, nodes, wanted)

@@ -119,7 +119,7 @@ class Unresolved(Generic[Token]):
     """Certainly not written."""
 
 
-class _Waiting(msgspec.Struct, Generic[Token], frozen=True):
+class _WaitingBatch(msgspec.Struct, Generic[Token], frozen=True):
     batch: RecordBatch
     placed: Placed[Token]
 
@@ -143,7 +143,7 @@ class Sequencer(Generic[Token]):
         options.validate()
         self._options = options
         self._next_offset = tail
-        self._waiting: deque[_Waiting[Token]] = deque()
+        self._waiting: deque[_WaitingBatch[Token]] = deque()
         """Batches that have offsets, but no group yet."""
         self._groups: deque[StoreGroup[Token]] = deque()
         """Groups that were sent and not released, in the order of their offsets."""
@@ -171,7 +171,7 @@ class Sequencer(Generic[Token]):
         if status is not None:
             return AppendRefused(status)
         placed = Placed(token, self._next_offset)
-        self._waiting.append(_Waiting(batch, placed))
+        self._waiting.append(_WaitingBatch(batch, placed))
         self._next_offset = LogletOffset(self._next_offset + batch.count)
         self._window_bytes += len(batch.body)
         return None
@@ -180,11 +180,11 @@ class Sequencer(Generic[Token]):
         """The next group to store. None if no batch is waiting or enough groups are in flight."""
         if not self._waiting or len(self._groups) >= self._options.groups_in_flight_max:
             return None
-        members = self._take_group()
+        joined = self._take_group()
         group = StoreGroup(
-            members[0].placed.first_offset,
-            join([member.batch for member in members]),
-            tuple([member.placed for member in members]),
+            joined[0].placed.first_offset,
+            join([one.batch for one in joined]),
+            tuple([one.placed for one in joined]),
         )
         self._groups.append(group)
         return group
@@ -230,15 +230,15 @@ class Sequencer(Generic[Token]):
             or self._window_bytes + len(batch.body) > self._options.window_bytes_max
         )
 
-    def _take_group(self) -> list[_Waiting[Token]]:
+    def _take_group(self) -> list[_WaitingBatch[Token]]:
         """The waiting batches that fit into a group. At least one."""
         waiting = self._waiting
-        members = [waiting.popleft()]
-        room = self._options.group_bytes_max - len(members[0].batch.body)
+        joined = [waiting.popleft()]
+        room = self._options.group_bytes_max - len(joined[0].batch.body)
         while waiting and len(waiting[0].batch.body) <= room:
             room -= len(waiting[0].batch.body)
-            members.append(waiting.popleft())
-        return members
+            joined.append(waiting.popleft())
+        return joined
 
     def _release(self) -> tuple[Placed[Token], ...]:
         """Move the global tail past the oldest group."""

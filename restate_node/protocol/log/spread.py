@@ -1,11 +1,11 @@
 """Chooses the log servers that receive the next wave of stores.
 
-The strategy is *flood*: all members that accept stores, except those on the graylist (considered
-dead, or failed recently). Sending to all members and acknowledging at the first write quorum costs
-bandwidth, but does not wait for a slow disk. The order is random, so that no member is always
+The strategy is *flood*: all nodes that accept stores, except those on the graylist (considered
+dead, or failed recently). Sending to all nodes and acknowledging at the first write quorum costs
+bandwidth, but does not wait for a slow disk. The order is random, so that no node is always
 served first.
 
-If the remaining members cannot form a write quorum, the graylist is ignored, and all members that
+If the remaining nodes cannot form a write quorum, the graylist is ignored, and all nodes that
 are not sealed receive the stores. If even that is insufficient, the nodeset accepts no more writes,
 and the log must be reconfigured.
 
@@ -24,7 +24,7 @@ import msgspec
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId, plain_text
 
-_NOBODY: frozenset[PlainNodeId] = frozenset()
+_NO_NODES: frozenset[PlainNodeId] = frozenset()
 
 
 class Spread(msgspec.Struct, frozen=True):
@@ -46,11 +46,11 @@ SpreadChoice: TypeAlias = Spread | NoSpread
 def choose_spread(
     checker: NodesetChecker,
     random: Random,
-    graylist: Set[PlainNodeId] = _NOBODY,
-    sealed: Set[PlainNodeId] = _NOBODY,
-    committed: Set[PlainNodeId] = _NOBODY,
+    graylist: Set[PlainNodeId] = _NO_NODES,
+    sealed: Set[PlainNodeId] = _NO_NODES,
+    committed: Set[PlainNodeId] = _NO_NODES,
 ) -> SpreadChoice:
-    """Choose the members to store to. Nodes that already have the records count towards the quorum,
+    """Choose the nodes to store to. Nodes that already have the records count towards the quorum,
     but are not targets.
     """
     if not (graylist or sealed or committed) and checker.write_quorum(checker.writable):
@@ -63,7 +63,7 @@ def choose_spread(
         return Spread(_shuffled(usable - committed, random), graylist_dropped=True)
     names = ", ".join(plain_text(node) for node in sorted(usable)) or "none"
     return NoSpread(
-        f"{checker.replication} cannot be met by the members that accept stores ({names}); "
+        f"{checker.replication} cannot be met by the nodes that accept stores ({names}); "
         "reconfigure the log"
     )
 

@@ -33,22 +33,22 @@ so it can complete a write quorum (`repairable`).
 has lost its store. N1 has all that was ever acknowledged, but the last records cannot get a second
 copy. There are two separate questions:
 
-- *Is anything acknowledged at or above T, now or later?* The proof needs sealed, reliable members
+- *Is anything acknowledged at or above T, now or later?* The proof needs sealed, reliable nodes
   that intersect every write quorum. Reliable means: a record that they lack was not acknowledged,
-  and a record that they reject never will be. N1 alone is such a set. A member after data loss is
-  not reliable. Neither is a member that counts as empty (disabled, removed): it may have had
+  and a record that they reject never will be. N1 alone is such a set. A node after data loss is
+  not reliable. Neither is a node that counts as empty (disabled, removed): it may have had
   records when they were acknowledged. So the proof considers the whole nodeset
   (`NodesetChecker.proves`), not only what is left of it. It is stricter than the f-majority, which
   may pass *with risk*.
 - *Does every record below T have its copies?* The loss of the store broke this promise for all
-  records of the loglet. If the writable members according to the nodes configuration cannot form a
+  records of the loglet. If the writable nodes according to the nodes configuration cannot form a
   write quorum, the repair stores on all of them, because more copies are impossible. Silence does
-  not relax this rule: a writable member MUST answer and take its copies. Otherwise it would return
-  as a complete member, and a record would have fewer copies than there are members to store it.
+  not relax this rule: a writable node MUST answer and take its copies. Otherwise it would return
+  as a complete node, and a record would have fewer copies than there are nodes to store it.
 
 **A lowered replication** answers only the second question. Example: three copies on [N1, N2, N3],
 N3 is silent, and the operator has set the replication of the cluster to two. The last records then
-need no more copies than the next ones will get. The repair stores them on all writable members that
+need no more copies than the next ones will get. The repair stores them on all writable nodes that
 answered, if these satisfy the new replication. The proof of the tail still uses the loglet's own
 replication, under which its records were acknowledged.
 
@@ -59,7 +59,7 @@ The cases in which this must hold:
 
 - *Two searches*, with equal or different configurations: both tails are above all acknowledgements,
   and the chain takes one.
-- *A former sequencer that still runs* cannot reach a write quorum without a sealed member,
+- *A former sequencer that still runs* cannot reach a write quorum without a sealed node,
   whichever others forgot their seal.
 - *An empty store that an operator forces to read-write* cannot invalidate a proof that did not
   count on it. If this happens before the search, the operator claims wrongly that nothing was ever
@@ -70,7 +70,7 @@ The cases in which this must hold:
   loglet without it, the repair copies up to that end (`server_repair`).
 - *A restart of all nodes* changes nothing: seals and records are on disks, and states are in the
   metadata.
-- *Not decided:* with two copies each, two of three members are lost. These two may have had the
+- *Not decided:* with two copies each, two of three nodes are lost. These two may have had the
   only copies of some records, so the search stays undecided and says so.
 
 LogDevice makes the same distinction between authoritative and non-authoritative answers.
@@ -80,7 +80,7 @@ tails. Both are correct, because the records between them are unacknowledged. Th
 which tail is valid: the first writer of the next segment's base wins, and all others MUST use that
 base. Until then a sealed tail is a proposal.
 
-Driven by the find-tail procedure of `bifrost`. It sends GetLogletInfo to all effective members. On
+Driven by the find-tail procedure of `bifrost`. It sends GetLogletInfo to all effective nodes. On
 `WaitFor` it sends WaitForTail and adds the answers, and it seals the loglet if the sequencer is
 gone.
 """
@@ -161,7 +161,7 @@ class TailTally:
         repairable: Collection[PlainNodeId] = (),
         lowered: NodesetChecker | None = None,
     ) -> None:
-        """`all_provisioning` tells that no member of the nodeset was ever written to. `lowered` has
+        """`all_provisioning` tells that no node of the nodeset was ever written to. `lowered` has
         the quorums of the nodeset under the cluster's replication, if that demands less.
         """
         self._lowered = lowered
@@ -210,7 +210,7 @@ class TailTally:
             if is_proven:
                 return NeedsRepair(committed, tail, is_proven)
             if self._quorum.proves(self._headers):
-                return SealFirst()  # all reliable members have answered, but some are not sealed
+                return SealFirst()  # all reliable nodes have answered, but some are not sealed
         if self._quorum.write_quorum(present):
             return NeedsRepair(committed, tail, is_proven)
         takers = self._repairable.union(self._quorum.writable.intersection(self._headers))

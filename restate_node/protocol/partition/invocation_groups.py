@@ -1,4 +1,4 @@
-"""Groups of equal invocations, and their members in the order of time.
+"""Groups of equal invocations, each in the order of time.
 
     completed Greeter/greet   1 3 4 7 …      rows of the index
     paused    Greeter/greet   2 6            rows of the index
@@ -6,8 +6,8 @@
                               ▲ merged: 1 2 3 4 …
 
 There are two such orders: by the time of creation, and by that of the last change. A group stores a
-lower and an upper bound of its members' times, so the merge reads a group only when it reaches that
-range. A group also stores the longest duration of its members: an invocation that ended in the last
+lower and an upper bound of its times, so the merge reads a group only when it reaches that
+range. A group also stores the longest duration in it: an invocation that ended in the last
 hour was created at most that much earlier.
 
 `invocation_index` keeps the groups.
@@ -31,10 +31,10 @@ from restate_node.types.execution.invocations import RAW_ID_BYTES, Failure, RawI
 from restate_node.types.execution.targets import TargetKind
 
 WALK_ROWS: Final = (4, 16, 64)
-"""Members read at a time: few of each group at first, since most lists are short."""
+"""Invocations read at a time: few of each group at first, since most lists are short."""
 
-_MEMBER: Final = {True: INDEX + b"\x02", False: INDEX + b"\x03"}
-"""The key prefixes of members: by creation (True), or by the last change (False)."""
+_PREFIXES: Final = {True: INDEX + b"\x02", False: INDEX + b"\x03"}
+"""The key prefixes of invocations: by creation (True), or by the last change (False)."""
 _OF_KEY: Final = INDEX + b"\x04"
 """An id begins with the hash of the key, so the invocations of one key are adjacent."""
 PARTITION_KEY_BYTES: Final = 8
@@ -45,7 +45,7 @@ _TIME_MAX: Final = (1 << 64) - 1
 
 
 class Traits(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the members of a group have in common."""
+    """What the invocations of a group have in common."""
 
     stage: Stage
     has_failed: bool
@@ -70,19 +70,19 @@ class IndexEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):
-    """A group, whose number is in the keys of its rows. The times bound its members, inclusive."""
+    """A group, whose number is in the keys of its rows. Its times are inclusive bounds."""
 
     number: int
     size: int = 0
     oldest_ms: int = 0
     newest_ms: int = 0
     longest_ms: int = 0
-    """The longest duration of a member, if the members have ended."""
+    """The longest duration among the invocations, if they have ended."""
     first_change_ms: int = 0
     last_change_ms: int = 0
 
-    def with_member(self, entry: IndexEntry) -> Group:
-        """The group with one more member."""
+    def with_invocation(self, entry: IndexEntry) -> Group:
+        """The group with one invocation more."""
         created_at_ms, modified_at_ms = entry.created_at_ms, entry.modified_at_ms
         times = created_at_ms, created_at_ms, entry.lasted_ms, modified_at_ms, modified_at_ms
         if self.size:
@@ -95,8 +95,8 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
             )
         return Group(self.number, self.size + 1, *times)
 
-    def without_member(self) -> Group:
-        """The group with one member less."""
+    def without_invocation(self) -> Group:
+        """The group with one invocation less."""
         return msgspec.structs.replace(self, size=self.size - 1)
 
 
@@ -149,22 +149,22 @@ class IndexReader(TableReader, Protocol):
         ...
 
 
-class Member(NamedTuple):
-    """An invocation at its position in a group; members compare by time."""
+class Indexed(NamedTuple):
+    """An invocation at its position in a group. These compare by time."""
 
     at_ms: int
     invocation: RawInvocationId
 
 
 class Order(NamedTuple):
-    """How members are listed."""
+    """How invocations are listed."""
 
     newest_first: bool
     by_creation: bool = True
-    """If False, members are ordered by their last change."""
+    """If False, invocations are ordered by their last change."""
 
     def bounds(self, group: Group) -> tuple[int, int]:
-        """The lower and the upper bound of the members' times."""
+        """The lower and the upper bound of the invocations' times."""
         if self.by_creation:
             return group.oldest_ms, group.newest_ms
         return group.first_change_ms, group.last_change_ms
@@ -177,33 +177,33 @@ class Order(NamedTuple):
         """Whether the list reaches this time after the limit."""
         return at_ms < limit_ms if self.newest_first else at_ms > limit_ms
 
-    def turn(self, member: Member) -> int:
-        """The sort key of a member: lower values come first."""
-        rank = member.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(member.invocation, "big")
+    def turn(self, indexed: Indexed) -> int:
+        """The sort key of an invocation: lower values come first."""
+        rank = indexed.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(indexed.invocation, "big")
         return -rank if self.newest_first else rank
 
     def first_turn(self, group: Group) -> int:
-        """A lower bound of the sort keys of the group's members."""
+        """A lower bound of the sort keys of the group's invocations."""
         edge = b"\xff" * RAW_ID_BYTES if self.newest_first else b""
-        return self.turn(Member(self.nearest(group), RawInvocationId(edge)))
+        return self.turn(Indexed(self.nearest(group), RawInvocationId(edge)))
 
 
-def members(
+def in_order(
     tables: IndexReader,
     groups: Iterable[Group],
     order: Order,
-    after: Member | None = None,
+    after: Indexed | None = None,
     period_of: Callable[[Group], Period] = lambda _: ALWAYS,
-) -> Iterator[Member]:
-    """The members of these groups that follow `after`, each group limited to its period."""
+) -> Iterator[Indexed]:
+    """The invocations of these groups that follow `after`, each group limited to its period."""
     waiting = sorted((group for group in groups if group.size), key=order.nearest)
     if not order.newest_first:
         waiting.reverse()
-    heads: list[tuple[int, Member, Iterator[Member]]] = []
+    heads: list[tuple[int, Indexed, Iterator[Indexed]]] = []
 
-    def read_next(walk: Iterator[Member]) -> None:
-        for member in walk:
-            heappush(heads, (order.turn(member), member, walk))
+    def read_next(walk: Iterator[Indexed]) -> None:
+        for indexed in walk:
+            heappush(heads, (order.turn(indexed), indexed, walk))
             break
 
     while waiting or heads:
@@ -215,16 +215,16 @@ def members(
             else:
                 read_next(_walk(tables, group, order, period, after))
         else:
-            _, member, walk = heappop(heads)
-            yield member
+            _, indexed, walk = heappop(heads)
+            yield indexed
             read_next(walk)
 
 
 def _walk(
-    tables: IndexReader, group: Group, order: Order, period: Period, after: Member | None
-) -> Iterator[Member]:
-    """Stops at the group's count of members, because deleted rows may follow the last one."""
-    prefix = _MEMBER[order.by_creation] + _GROUP_NUMBER.pack(group.number)
+    tables: IndexReader, group: Group, order: Order, period: Period, after: Indexed | None
+) -> Iterator[Indexed]:
+    """Stops at the group's count of invocations, because deleted rows may follow the last one."""
+    prefix = _PREFIXES[order.by_creation] + _GROUP_NUMBER.pack(group.number)
     start, end = prefix + _TIME.pack(period.from_ms), prefix + _TIME.pack(period.before_ms)
     if after is not None:
         position = prefix + _TIME.pack(after.at_ms) + after.invocation
@@ -237,7 +237,7 @@ def _walk(
     left, step = group.size, 0
     while left and (rows := scan(start, end, rows_max=min(left, WALK_ROWS[step]))):
         for key, _ in rows:
-            yield _member(key)
+            yield _indexed(key)
         last = rows[-1][0]
         start, end = (start, last) if order.newest_first else (last + b"\x00", end)
         left -= len(rows)
@@ -245,8 +245,8 @@ def _walk(
 
 
 def _walk_invoked(
-    group: InvokedGroup, order: Order, period: Period, after: Member | None
-) -> Iterator[Member]:
+    group: InvokedGroup, order: Order, period: Period, after: Indexed | None
+) -> Iterator[Indexed]:
     if order.by_creation:
         found = sorted((entry.created_at_ms, one) for one, entry in group.entries.items())
     else:
@@ -257,7 +257,7 @@ def _walk_invoked(
     elif after is not None:
         start = max(start, bisect_left(found, (after.at_ms, after.invocation + b"\x00")))
     positions = range(end - 1, start - 1, -1) if order.newest_first else range(start, end)
-    return (Member(*found[at]) for at in positions)
+    return (Indexed(*found[at]) for at in positions)
 
 
 def one_of_each_key(
@@ -267,8 +267,8 @@ def one_of_each_key(
     without keys gives only one. Scoped ids do not identify their key, so all of them are returned.
     """
     if not traits.kind.is_keyed:
-        found = members(tables, [group], Order(newest_first=False)) if not after else ()
-        yield from (member.invocation for member in islice(found, 1))
+        found = in_order(tables, [group], Order(newest_first=False)) if not after else ()
+        yield from (indexed.invocation for indexed in islice(found, 1))
         return
     prefix = _OF_KEY + _GROUP_NUMBER.pack(group.number)
     alike_bytes = RAW_ID_BYTES if traits.is_scoped else PARTITION_KEY_BYTES
@@ -279,17 +279,17 @@ def one_of_each_key(
         start = successor(prefix + invocation[:alike_bytes])
 
 
-def member_keys(group: Group, entry: IndexEntry, invocation: bytes) -> list[bytes]:
-    """The keys of a member's rows."""
+def index_keys(group: Group, entry: IndexEntry, invocation: bytes) -> list[bytes]:
+    """The keys of an invocation's rows."""
     keys = [
-        _MEMBER[True] + _GROUP_AND_TIME.pack(group.number, entry.created_at_ms) + invocation,
-        _MEMBER[False] + _GROUP_AND_TIME.pack(group.number, entry.modified_at_ms) + invocation,
+        _PREFIXES[True] + _GROUP_AND_TIME.pack(group.number, entry.created_at_ms) + invocation,
+        _PREFIXES[False] + _GROUP_AND_TIME.pack(group.number, entry.modified_at_ms) + invocation,
     ]
     if entry.traits.stage is Stage.COMPLETED and entry.traits.kind.is_keyed:
         keys.append(_OF_KEY + _GROUP_NUMBER.pack(group.number) + invocation)
     return keys
 
 
-def _member(key: bytes) -> Member:
+def _indexed(key: bytes) -> Indexed:
     at = len(key) - RAW_ID_BYTES
-    return Member(_TIME.unpack_from(key, at - _TIME.size)[0], RawInvocationId(key[at:]))
+    return Indexed(_TIME.unpack_from(key, at - _TIME.size)[0], RawInvocationId(key[at:]))

@@ -2,7 +2,7 @@
 
     xi | 0                                         covers up to          version u8 | LSN u64
     xi | 1 | group u32                             a group               Traits, Group (msgpack)
-    xi | 2 | group u32 | created ms u64 | id       one of its members    (nothing)
+    xi | 2 | group u32 | created ms u64 | id       one of its invocations    (nothing)
     xi | 3 | group u32 | changed ms u64 | id       the same              (nothing)
     xi | 4 | group u32 | id                        if it has ended, and its service has keys
 
@@ -38,7 +38,7 @@ from restate_node.protocol.partition.invocation_groups import (
     IndexEntry,
     Traits,
     index_entry_of,
-    member_keys,
+    index_keys,
 )
 from restate_node.protocol.partition.invocation_table import INVOCATION, running, stage_of
 from restate_node.protocol.partition.invoked_now import InvokedNow
@@ -198,14 +198,14 @@ class InvocationIndex:
             return
         if old is not None:
             group = self._group(change, old.traits)
-            change.groups[old.traits] = group.without_member()
-            for member in member_keys(group, old, key[KIND_BYTES:]):
-                change.mutations.append(Mutation(member, None))
+            change.groups[old.traits] = group.without_invocation()
+            for indexed in index_keys(group, old, key[KIND_BYTES:]):
+                change.mutations.append(Mutation(indexed, None))
         if new is not None:
             group = self._group(change, new.traits)
-            change.groups[new.traits] = group.with_member(new)
-            for member in member_keys(group, new, key[KIND_BYTES:]):
-                change.mutations.append(Mutation(member, b""))
+            change.groups[new.traits] = group.with_invocation(new)
+            for indexed in index_keys(group, new, key[KIND_BYTES:]):
+                change.mutations.append(Mutation(indexed, b""))
 
     def _has_rows(self, key: bytes, row: bytes | None) -> bool:
         """False for a running invocation that was in memory before the store was opened."""
@@ -214,8 +214,8 @@ class InvocationIndex:
             return entry is not None
         if (group := self._stored.get(entry.traits)) is None:
             return False
-        member = member_keys(group, entry, key[KIND_BYTES:])[0]
-        return bool(self._tables.scan(member, member + b"\x00", rows_max=1))
+        indexed = index_keys(group, entry, key[KIND_BYTES:])[0]
+        return bool(self._tables.scan(indexed, indexed + b"\x00", rows_max=1))
 
     def _group(self, change: Change, traits: Traits) -> Group:
         """The group, with the change so far applied."""
@@ -227,7 +227,7 @@ class InvocationIndex:
 
     def _note_groups(self, change: Change) -> None:
         for traits, group in change.groups.items():
-            assert group.size >= 0, f"{traits} has {group.size} members"
+            assert group.size >= 0, f"{traits} has {group.size} invocations"
             key = _GROUP + _GROUP_NUMBER.pack(group.number)
             change.mutations.append(Mutation(key, _encode((traits, group))))
 

@@ -57,7 +57,7 @@ class InvokedNow:
             self._read_all()
 
     def groups(self) -> dict[Traits, InvokedGroup]:
-        """All groups that have members."""
+        """All groups that have invocations."""
         self._read_all()
         return {
             replace(traits, is_in_memory=True): InvokedGroup.of(entries)

@@ -37,7 +37,7 @@ class Candidate:
         self._is_pre_vote = is_pre_vote
         self._term = Term(state.term + 1) if is_pre_vote else state.term
         self._votes: dict[PlainNodeId, bool] = {state.me: True}
-        for node in state.log.members.created_at_millis:
+        for node in state.log.voters.created_at_millis:
             if node != state.me:
                 state.outbox.append(self._request(node, transfer))
 
@@ -49,7 +49,7 @@ class Candidate:
 
     def count(self) -> Tally:
         """The current result of the election."""
-        return tally(self._state.log.members, self._votes)
+        return tally(self._state.log.voters, self._votes)
 
     def take(self, reply: AnyVoteReply) -> None:
         """Count a vote. Votes of another term or kind of election are ignored."""

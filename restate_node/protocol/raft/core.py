@@ -1,7 +1,7 @@
 r"""Raft without input or output. The replica receives events and returns what its driver must do.
 
     tick, receive                   --+
-    propose, propose_members          +--> RaftCore --> take_ready --> Ready --> advance
+    propose, propose_voters          +--> RaftCore --> take_ready --> Ready --> advance
     read_index, transfer_leadership --+                                  |
                                               the driver: persist, then send, then apply
 
@@ -22,13 +22,13 @@ Invariants, all from Figure 3 of the Raft paper:
 - State machine safety: a committed entry never changes. The log rejects such a change.
 
 In addition: a replica that has a live leader ignores vote requests (lease). A read sees everything
-that was acknowledged before it (read-index). Two successive memberships differ by one node, so
+that was acknowledged before it (read-index). Two successive sets of voters differ by one node, so
 their majorities overlap.
 
 Trust: the driver guarantees that a message comes from the node and storage that it names, in this
-cluster. The core answers a candidate that is not a known member only if its log is ahead, because
-then it may know newer members. It counts replies only from followers. A node never campaigns if it
-is not a member, or if its storage is not the one that the members record.
+cluster. The core answers a candidate that is not a known voter only if its log is ahead, because
+then it may know newer voters. It counts replies only from followers. A node never campaigns if it
+is not a voter, or if its storage is not the one that the voters record.
 
 The metadata server's service drives this module. Transcripts and random clusters test it.
 """
@@ -45,7 +45,6 @@ from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import (
     Busy,
-    MembershipChange,
     NotLeader,
     Proposal,
     ProposalRefused,
@@ -55,6 +54,7 @@ from restate_node.protocol.raft.ready import (
     RestoredState,
     SoftState,
     TransferStarted,
+    VoterChange,
 )
 from restate_node.protocol.raft.state import IllegalState, RaftState
 from restate_node.protocol.raft.voters import Tally
@@ -71,7 +71,6 @@ from restate_node.types.raft import (
     InstallSnapshotReply,
     LeaderMessage,
     LeaderReply,
-    Members,
     PreVote,
     PreVoteReply,
     RaftMessage,
@@ -82,6 +81,7 @@ from restate_node.types.raft import (
     TimeoutNow,
     Vote,
     VoteReply,
+    Voters,
 )
 
 __all__ = ["IllegalState", "RaftCore"]
@@ -195,11 +195,11 @@ class RaftCore:
         state = self._state
         if message.receiver != state.me or message.sender == state.me:
             return False
-        if message.sender in state.log.members:
+        if message.sender in state.log.voters:
             return True
         match message:
             case AppendEntries() | Heartbeat() | InstallSnapshot():
-                return True  # perhaps elected by members that are unknown here
+                return True  # perhaps elected by voters that are unknown here
             case PreVote() | Vote():
                 ours = (state.log.last_term, state.log.last_index)
                 return (message.last_term, message.last_index) > ours
@@ -264,7 +264,7 @@ class RaftCore:
 
     def _campaign_if_alone(self) -> None:
         state = self._state
-        if state.is_voter and len(state.log.members) == 1 and state.role is not RaftRole.LEADER:
+        if state.is_voter and len(state.log.voters) == 1 and state.role is not RaftRole.LEADER:
             self._campaign()
 
     def _become_candidate(self, *, transfer: bool = False) -> None:
@@ -306,11 +306,11 @@ class RaftCore:
             return NotLeader(self._state.leader)
         return self._leader.propose(data)
 
-    def propose_members(self, change: MembershipChange) -> Proposal:
-        """Add or remove one member. Only one change can be in progress."""
+    def propose_voters(self, change: VoterChange) -> Proposal:
+        """Add or remove one voter. Only one change can be in progress."""
         if self._leader is None:
             return NotLeader(self._state.leader)
-        return self._leader.propose_members(change)
+        return self._leader.propose_voters(change)
 
     def read_index(self, context: bytes) -> ReadQueued | NotLeader | Busy:
         """Request the index that a linearizable read must wait for. If leadership is lost, no
@@ -321,7 +321,7 @@ class RaftCore:
         return self._leader.read_index(context)
 
     def transfer_leadership(self, to: PlainNodeId) -> TransferStarted | NotLeader | ProposalRefused:
-        """Transfer leadership to another member. Proposals are rejected meanwhile."""
+        """Transfer leadership to another voter. Proposals are rejected meanwhile."""
         if self._leader is None:
             return NotLeader(self._state.leader)
         return self._leader.transfer(to)
@@ -397,9 +397,9 @@ class RaftCore:
     # -- state
 
     @property
-    def members(self) -> Members:
-        """The members in effect, committed or not."""
-        return self._state.log.members
+    def voters(self) -> Voters:
+        """The voters in effect, committed or not."""
+        return self._state.log.voters
 
     def status(self) -> RaftStatus:
         """The state of this replica, for operators."""
@@ -413,5 +413,5 @@ class RaftCore:
             first_index=log.first_index,
             last_index=log.last_index,
             snapshot_index=log.snapshot.meta.index,
-            members=log.members,
+            voters=log.voters,
         )

@@ -12,9 +12,9 @@ Rules:
 
 - Only entries of the current term are committed by counting replicas. Earlier entries are committed
   with them (Raft, 5.4.2).
-- The leader counts its own durable log towards the majority, but only if it is a member.
+- The leader counts its own durable log towards the majority, but only if it is a voter.
 - If no majority answers during an election timeout, the leader steps down (check-quorum).
-- Only one membership change is in progress, and none starts before an entry of the current term is
+- Only one change of voters is in progress, and none starts before an entry of the current term is
   committed (the 2015 correction of single-server changes).
 """
 
@@ -25,16 +25,16 @@ from typing import assert_never
 from restate_node.protocol.raft.progress import Progress, ProgressState
 from restate_node.protocol.raft.read_index import ReadQueue
 from restate_node.protocol.raft.ready import (
-    AddMember,
+    AddVoter,
     Busy,
-    MembershipChange,
     NotLeader,
     Proposal,
     ProposalId,
     ProposalRefused,
     ReadQueued,
-    RemoveMember,
+    RemoveVoter,
     TransferStarted,
+    VoterChange,
 )
 from restate_node.protocol.raft.state import RaftState
 from restate_node.protocol.raft.voters import majority_value
@@ -49,9 +49,9 @@ from restate_node.types.raft import (
     InstallSnapshot,
     InstallSnapshotReply,
     LeaderReply,
-    Members,
     TimeoutNow,
-    encode_members,
+    Voters,
+    encode_voters,
 )
 
 
@@ -85,12 +85,12 @@ class Leader:
         """That node was asked to campaign since the last heartbeat."""
         # A node whose removal is not yet committed still gets entries, and so learns of its
         # removal.
-        self._follow_members(state.log.members_at(state.log.committed))
-        self._follow_members(state.log.members)
+        self._follow_voters(state.log.voters_at(state.log.committed))
+        self._follow_voters(state.log.voters)
         state.log.append(state.term, EntryKind.EMPTY, b"")
 
-    def _follow_members(self, members: Members) -> None:
-        for node in members.created_at_millis:
+    def _follow_voters(self, voters: Voters) -> None:
+        for node in voters.created_at_millis:
             if node != self._state.me and node not in self._progress:
                 self._progress[node] = Progress(Index(self._state.log.last_index + 1))
 
@@ -103,20 +103,20 @@ class Leader:
             return ProposalRefused(f"a proposal of {len(data)} bytes exceeds {bytes_max}: split it")
         return self._busy() or self._append(EntryKind.NORMAL, data)
 
-    def propose_members(self, change: MembershipChange) -> Proposal:
-        """Append the changed members. They are in effect at once."""
-        changed = _changed(self._state.log.members, change)
+    def propose_voters(self, change: VoterChange) -> Proposal:
+        """Append the changed voters. They are in effect at once."""
+        changed = _changed(self._state.log.voters, change)
         if isinstance(changed, ProposalRefused):
             return changed
         if not self._knows_commit:
             return Busy("the leader has not yet committed an entry of its term: retry")
-        if self._has_pending_members:
-            return Busy("another membership change is not yet committed: retry")
+        if self._has_pending_voters:
+            return Busy("another change of voters is not yet committed: retry")
         busy = self._busy()
         if busy is not None:
             return busy
-        proposal = self._append(EntryKind.CONFIGURATION, encode_members(changed))
-        self._follow_members(changed)
+        proposal = self._append(EntryKind.CONFIGURATION, encode_voters(changed))
+        self._follow_voters(changed)
         return proposal
 
     def _busy(self) -> Proposal | None:
@@ -139,9 +139,9 @@ class Leader:
         return ReadQueued()
 
     def transfer(self, to: PlainNodeId) -> TransferStarted | ProposalRefused:
-        """Transfer leadership to the member as soon as it has all entries."""
-        if to not in self._state.log.members or to not in self._progress:
-            return ProposalRefused(f"node '{plain_text(to)}' is not a member: choose another one")
+        """Transfer leadership to the voter as soon as it has all entries."""
+        if to not in self._state.log.voters or to not in self._progress:
+            return ProposalRefused(f"node '{plain_text(to)}' is not a voter: choose another one")
         self._transfer_to = to
         self._transfer_elapsed = 0
         self._transfer_sent = False
@@ -182,7 +182,7 @@ class Leader:
         def heard(node: PlainNodeId) -> int:
             return node == self._state.me or self._progress[node].recently_active
 
-        quorum = majority_value(self._state.log.members, heard)
+        quorum = majority_value(self._state.log.voters, heard)
         for progress in self._progress.values():
             progress.recently_active = False
         return bool(quorum)
@@ -224,14 +224,14 @@ class Leader:
         return log.term(log.committed) == self._state.term
 
     @property
-    def _has_pending_members(self) -> bool:
+    def _has_pending_voters(self) -> bool:
         log = self._state.log
-        return log.members_index > log.committed
+        return log.voters_index > log.committed
 
     @property
     def is_removed(self) -> bool:
         """Whether the cluster has committed the removal of this node."""
-        return not self._state.is_voter and not self._has_pending_members
+        return not self._state.is_voter and not self._has_pending_voters
 
     def advance_commit(self) -> None:
         """Commit what a majority has stored. Called when a replica has stored more."""
@@ -240,7 +240,7 @@ class Leader:
         def matched(node: PlainNodeId) -> int:
             return log.stable if node == self._state.me else self._progress[node].match
 
-        index = Index(majority_value(log.members, matched))
+        index = Index(majority_value(log.voters, matched))
         if index > log.committed and log.term(index) == self._state.term:
             log.commit_to(index)
 
@@ -248,7 +248,7 @@ class Leader:
         def confirmed(node: PlainNodeId) -> int:
             return self._reads.number if node == self._state.me else self._progress[node].read_round
 
-        number = majority_value(self._state.log.members, confirmed)
+        number = majority_value(self._state.log.voters, confirmed)
         self._state.reads.extend(self._reads.confirm(number))
 
     # -- sending
@@ -265,7 +265,7 @@ class Leader:
             self._heartbeat_due = self._transfer_sent = False
             self._send_heartbeats()
         self._send_transfer()
-        if not self._has_pending_members:
+        if not self._has_pending_voters:
             self._forget_removed()
 
     def _send_entries(self, node: PlainNodeId, progress: Progress) -> None:
@@ -314,32 +314,32 @@ class Leader:
         self._state.outbox.append(TimeoutNow(self._state.me, to, self._state.term))
 
     def _forget_removed(self) -> None:
-        members = self._state.log.members
-        for node in [node for node in self._progress if node not in members]:
+        voters = self._state.log.voters
+        for node in [node for node in self._progress if node not in voters]:
             del self._progress[node]
 
     def resign(self) -> None:
-        """Send the final commit index, and ask the most advanced member to campaign. The caller
+        """Send the final commit index, and ask the most advanced voter to campaign. The caller
         steps down.
         """
         self.flush()
-        voters = [node for node in self._progress if node in self._state.log.members]
+        voters = [node for node in self._progress if node in self._state.log.voters]
         if voters:
             self._send_timeout_now(max(voters, key=lambda node: self._progress[node].match))
 
 
-def _changed(members: Members, change: MembershipChange) -> Members | ProposalRefused:
+def _changed(voters: Voters, change: VoterChange) -> Voters | ProposalRefused:
     match change:
-        case AddMember(node, created_at_millis):
-            if node in members:
+        case AddVoter(node, created_at_millis):
+            if node in voters:
                 return ProposalRefused(
                     "cannot add node because it is still a member of the metadata cluster"
                 )
-            return members.with_member(node, created_at_millis)
-        case RemoveMember(node, created_at_millis):
-            found = members.created_at_millis.get(node)
+            return voters.with_voter(node, created_at_millis)
+        case RemoveVoter(node, created_at_millis):
+            found = voters.created_at_millis.get(node)
             if found is None or created_at_millis not in (None, found):
                 return ProposalRefused(f"node '{plain_text(node)}' is not a member")
-            if len(members) == 1:
-                return ProposalRefused("the last member cannot be removed: add another node first")
-            return members.without_member(node)
+            if len(voters) == 1:
+                return ProposalRefused("the last voter cannot be removed: add another node first")
+            return voters.without_voter(node)

@@ -10,7 +10,7 @@ Invariants: `base <= applied <= handed_out <= committed <= last` and `stable <= 
 or below `committed` never changes. A new leader may replace entries above it. `stable` then moves
 back, so that the replacement is persisted again.
 
-The log also knows the members, because its entries decide them. The newest `CONFIGURATION` entry
+The log also knows the voters, because its entries decide them. The newest `CONFIGURATION` entry
 takes effect as soon as it is *in* the log (Raft dissertation, 4.1), and loses its effect if it is
 replaced.
 """
@@ -24,11 +24,11 @@ from restate_node.types.raft import (
     Entry,
     EntryKind,
     Index,
-    Members,
     Snapshot,
     SnapshotMeta,
     Term,
-    decode_members,
+    Voters,
+    decode_voters,
 )
 
 
@@ -37,8 +37,8 @@ class RaftLog:
 
     __slots__ = (
         "_entries",
-        "_member_indexes",
-        "_member_values",
+        "_voter_indexes",
+        "_voter_values",
         "applied",
         "base_index",
         "base_term",
@@ -71,8 +71,8 @@ class RaftLog:
         self.base_term = meta.term
         self.applied = self.handed_out = self.committed = self.stable = meta.index
         self._entries.clear()
-        self._member_indexes = [meta.index]
-        self._member_values = [meta.members]
+        self._voter_indexes = [meta.index]
+        self._voter_values = [meta.voters]
 
     # -- reading
 
@@ -89,20 +89,20 @@ class RaftLog:
         return self._entries[-1].term if self._entries else self.base_term
 
     @property
-    def members(self) -> Members:
-        """The members in effect, committed or not."""
-        return self._member_values[-1]
+    def voters(self) -> Voters:
+        """The voters in effect, committed or not."""
+        return self._voter_values[-1]
 
     @property
-    def members_index(self) -> Index:
-        """The index of the entry that defines `members`."""
-        return self._member_indexes[-1]
+    def voters_index(self) -> Index:
+        """The index of the entry that defines `voters`."""
+        return self._voter_indexes[-1]
 
-    def members_at(self, index: Index) -> Members:
-        """The members in effect at an index, which must not be below the base."""
-        position = bisect_right(self._member_indexes, index) - 1
-        assert position >= 0, f"the members at index {index} are compacted"
-        return self._member_values[position]
+    def voters_at(self, index: Index) -> Voters:
+        """The voters in effect at an index, which must not be below the base."""
+        position = bisect_right(self._voter_indexes, index) - 1
+        assert position >= 0, f"the voters at index {index} are compacted"
+        return self._voter_values[position]
 
     def term(self, index: Index) -> Term | None:
         """The entry's term. None if the entry is compacted or does not exist yet."""
@@ -184,10 +184,10 @@ class RaftLog:
             return
         term = self.term(index)
         assert term is not None
-        members = self.members_at(index)
-        keep = bisect_right(self._member_indexes, index)
-        self._member_indexes[:keep] = [index]
-        self._member_values[:keep] = [members]
+        voters = self.voters_at(index)
+        keep = bisect_right(self._voter_indexes, index)
+        self._voter_indexes[:keep] = [index]
+        self._voter_values[:keep] = [voters]
         del self._entries[: index - self.base_index]
         self.base_index, self.base_term = index, term
 
@@ -204,13 +204,13 @@ class RaftLog:
         """The metadata of a snapshot of the state directly after `index`."""
         term = self.term(index)
         assert term is not None, f"entry {index} is not in the log"
-        return SnapshotMeta(index, term, self.members_at(index))
+        return SnapshotMeta(index, term, self.voters_at(index))
 
     def _push(self, entry: Entry) -> None:
         self._entries.append(entry)
         if entry.kind is EntryKind.CONFIGURATION:
-            self._member_indexes.append(entry.index)
-            self._member_values.append(decode_members(entry.data))
+            self._voter_indexes.append(entry.index)
+            self._voter_values.append(decode_voters(entry.data))
 
     def _cut(self, index: Index) -> None:
         """Delete the entry at `index` and all after it."""
@@ -219,6 +219,6 @@ class RaftLog:
         assert index > self.committed, f"entry {index} is committed and cannot be replaced"
         del self._entries[index - self.base_index - 1 :]
         self.stable = min(self.stable, self.last_index)
-        while self._member_indexes[-1] >= index:
-            self._member_indexes.pop()
-            self._member_values.pop()
+        while self._voter_indexes[-1] >= index:
+            self._voter_indexes.pop()
+            self._voter_values.pop()

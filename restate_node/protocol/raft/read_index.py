@@ -19,7 +19,7 @@ from restate_node.protocol.raft.ready import ReadState
 from restate_node.types.raft import Index
 
 
-class _Round(msgspec.Struct, frozen=True):
+class _ReadRound(msgspec.Struct, frozen=True):
     number: int
     index: Index
     contexts: list[bytes]
@@ -37,7 +37,7 @@ class ReadQueue:
         """The reads that are not confirmed yet, with or without a round."""
         self._waiting: list[bytes] = []
         """Reads for the next round: one that began before they came proves nothing for them."""
-        self._asked: deque[_Round] = deque()
+        self._asked: deque[_ReadRound] = deque()
         """Rounds that wait for a quorum, oldest first."""
 
     @property
@@ -52,7 +52,7 @@ class ReadQueue:
     def ask(self, commit: Index) -> None:
         """Start a round with all waiting reads. The caller sends heartbeats with its `number`."""
         self.number += 1
-        self._asked.append(_Round(self.number, commit, self._waiting))
+        self._asked.append(_ReadRound(self.number, commit, self._waiting))
         self._waiting = []
 
     def confirm(self, number: int) -> list[ReadState]:

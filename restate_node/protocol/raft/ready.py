@@ -22,11 +22,11 @@ from restate_node.types.raft import (
     Entry,
     HardState,
     Index,
-    Members,
     RaftMessage,
     RaftRole,
     Snapshot,
     Term,
+    Voters,
 )
 
 
@@ -34,7 +34,7 @@ from restate_node.types.raft import (
 class RestoredState:
     """The state read from the disk. The default is an empty node that waits to be added.
 
-    A new cluster starts from the snapshot at index 0 that names its first members.
+    A new cluster starts from the snapshot at index 0 that names its first voters.
     """
 
     hard_state: HardState = field(default_factory=HardState)
@@ -82,21 +82,21 @@ class TransferStarted(msgspec.Struct, frozen=True):
     """The transfer has started. The leader abandons it after an election timeout."""
 
 
-class AddMember(msgspec.Struct, frozen=True):
+class AddVoter(msgspec.Struct, frozen=True):
     """Make this node a voter, with the storage that was created at this time."""
 
     node: PlainNodeId
     created_at_millis: int
 
 
-class RemoveMember(msgspec.Struct, frozen=True):
+class RemoveVoter(msgspec.Struct, frozen=True):
     """Remove this voter. If a storage id is given, only if the voter still has that storage."""
 
     node: PlainNodeId
     created_at_millis: int | None = None
 
 
-MembershipChange = AddMember | RemoveMember
+VoterChange = AddVoter | RemoveVoter
 
 
 class ReadState(msgspec.Struct, frozen=True):
@@ -126,7 +126,7 @@ class RaftStatus:
     first_index: Index
     last_index: Index
     snapshot_index: Index
-    members: Members
+    voters: Voters
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,15 +1,15 @@
-"""Recovers a Raft group from one member after the permanent loss of its majority.
+"""Recovers a Raft group from one voter after the permanent loss of its majority.
 
     what N2 has   1/1 2/1 3/2 | 4/2 5/2        | commit
                   ----------------------------
-    recovery      1/1 2/1 3/2 4/2 5/2 6/3* 7/3 7/3 ...|      6 = "N2 is the only member"
+    recovery      1/1 2/1 3/2 4/2 5/2 6/3* 7/3 7/3 ...|      6 = "N2 is the only voter"
 
-This is outside of Raft. Commands that the lost members had committed and this member never received
-are lost. All entries of this member count as committed from now on. A majority may or may not have
+This is outside of Raft. Commands that the lost voters had committed and this voter never received
+are lost. All entries of this voter count as committed from now on. A majority may or may not have
 had the last of them. Keep them: at worst a request with unknown outcome takes effect. Dropping them
 could lose an acknowledged write.
 
-The new members carry a mark, the time of the recovery. The group uses it to reject former members
+The new voters carry a mark, the time of the recovery. The group uses it to reject former voters
 that come back (`roles.metadata_server.raft_transport`): their committed entries may differ from
 these, and together they might have their old majority.
 
@@ -34,51 +34,51 @@ from restate_node.types.raft import (
     EntryKind,
     HardState,
     Index,
-    Members,
     Term,
-    encode_members,
+    Voters,
+    encode_voters,
 )
 
 
 class GroupRecovery(msgspec.Struct, frozen=True):
     """What must become durable in one batch, after the stored entries."""
 
-    members: Members
+    voters: Voters
     hard_state: HardState
     entries: tuple[Entry, ...]
 
 
-def members_after(
+def voters_after(
     restored: RestoredState, me: PlainNodeId, storage_id: int, now_millis: int
-) -> Members:
-    """Members with only this storage. The mark always grows, whatever the clock returns."""
-    before = stored_members(restored)
+) -> Voters:
+    """Voters with only this storage. The mark always grows, whatever the clock returns."""
+    before = stored_voters(restored)
     mark = max(now_millis, before.recovered_at_millis + 1)
-    return Members(Version(before.version + 1), {me: storage_id}, mark)
+    return Voters(Version(before.version + 1), {me: storage_id}, mark)
 
 
-def stored_members(restored: RestoredState) -> Members:
-    """The stored members, committed or not."""
-    return _log(restored).members
+def stored_voters(restored: RestoredState) -> Voters:
+    """The stored voters, committed or not."""
+    return _log(restored).voters
 
 
 def recover(
-    restored: RestoredState, members: Members, me: PlainNodeId, commands: Sequence[bytes]
+    restored: RestoredState, voters: Voters, me: PlainNodeId, commands: Sequence[bytes]
 ) -> GroupRecovery:
-    """Make `members`, which must contain only `me`, the whole group, and commit the commands."""
-    assert list(members.created_at_millis) == [me], "a group is recovered from one member"
+    """Make `voters`, which must contain only `me`, the whole group, and commit the commands."""
+    assert list(voters.created_at_millis) == [me], "a group is recovered from one voter"
     log = _log(restored)
-    assert members.recovered_at_millis > log.members.recovered_at_millis, "the mark must increase"
+    assert voters.recovered_at_millis > log.voters.recovered_at_millis, "the mark must increase"
     term = Term(max(restored.hard_state.term, log.last_term) + 1)
     contents = [
-        (EntryKind.CONFIGURATION, encode_members(members)),
+        (EntryKind.CONFIGURATION, encode_voters(voters)),
         *((EntryKind.NORMAL, command) for command in commands),
     ]
     entries = tuple(
         Entry(Index(index), term, kind, data)
         for index, (kind, data) in enumerate(contents, start=log.last_index + 1)
     )
-    return GroupRecovery(members, HardState(term, me, entries[-1].index), entries)
+    return GroupRecovery(voters, HardState(term, me, entries[-1].index), entries)
 
 
 def _log(restored: RestoredState) -> RaftLog:

@@ -65,8 +65,8 @@ class RaftState:
 
     @property
     def is_voter(self) -> bool:
-        """Whether the newest members include this node with its current storage."""
-        return self.log.members.created_at_millis.get(self.me) == self.storage_id
+        """Whether the newest voters include this node with its current storage."""
+        return self.log.voters.created_at_millis.get(self.me) == self.storage_id
 
     @property
     def has_lease(self) -> bool:

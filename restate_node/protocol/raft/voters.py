@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.raft import Members
+from restate_node.types.raft import Voters
 
 
 class Tally(Enum):
@@ -17,25 +17,25 @@ class Tally(Enum):
     LOST = "lost"
 
 
-def majority_count(members: Members) -> int:
+def majority_count(voters: Voters) -> int:
     """How many voters form a majority."""
-    return len(members) // 2 + 1
+    return len(voters) // 2 + 1
 
 
-def majority_value(members: Members, reached: Callable[[PlainNodeId], int]) -> int:
+def majority_value(voters: Voters, reached: Callable[[PlainNodeId], int]) -> int:
     """The highest value that a majority of the voters has reached. 0 if there are no voters."""
-    if not members.created_at_millis:
+    if not voters.created_at_millis:
         return 0
-    values = sorted(map(reached, members.created_at_millis), reverse=True)
-    return values[majority_count(members) - 1]
+    values = sorted(map(reached, voters.created_at_millis), reverse=True)
+    return values[majority_count(voters) - 1]
 
 
-def tally(members: Members, votes: Mapping[PlainNodeId, bool]) -> Tally:
-    """Count the votes of the members. Missing votes are undecided."""
-    granted = sum(votes.get(node, False) for node in members.created_at_millis)
-    refused = sum(not votes.get(node, True) for node in members.created_at_millis)
-    if granted >= majority_count(members):
+def tally(voters: Voters, votes: Mapping[PlainNodeId, bool]) -> Tally:
+    """Count the votes of the voters. Missing votes are undecided."""
+    granted = sum(votes.get(node, False) for node in voters.created_at_millis)
+    refused = sum(not votes.get(node, True) for node in voters.created_at_millis)
+    if granted >= majority_count(voters):
         return Tally.WON
-    if len(members) - refused < majority_count(members):
+    if len(voters) - refused < majority_count(voters):
         return Tally.LOST
     return Tally.UNDECIDED

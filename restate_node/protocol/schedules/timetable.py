@@ -47,7 +47,7 @@ class InvalidSchedule(ValueError):
     """The schedule is invalid. The message says what to change."""
 
 
-class Step(NamedTuple):
+class NextMoments(NamedTuple):
     """The moment to run now, if any, and the moment to wait for afterwards."""
 
     run_ms: int | None
@@ -75,14 +75,14 @@ class Timetable:
             return None
         return Moment(at_ms, at_ms + self._delay_ms(at_ms))
 
-    def step(self, moment: Moment, now_ms: int) -> Step:
+    def step(self, moment: Moment, now_ms: int) -> NextMoments:
         """What to do, now that this moment is due."""
         catch_up, following = self._timing.catch_up, self.after(moment.at_ms)
         if catch_up != "all" and _is_due(following, now_ms):
             moment = self._latest_due(moment, now_ms)
             following = self.after(moment.at_ms)
         is_dropped = catch_up == "none" and now_ms - moment.due_ms > LATE_MS_MAX
-        return Step(None if is_dropped else moment.at_ms, following)
+        return NextMoments(None if is_dropped else moment.at_ms, following)
 
     def _latest_due(self, since: Moment, now_ms: int) -> Moment:
         """A binary search, because millions of moments may lie between."""

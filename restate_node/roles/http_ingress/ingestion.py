@@ -108,7 +108,7 @@ class IngestionService:
             self._streams += 1
             try:
                 if path == PATH:
-                    await _Session(context, call, memory, gate, scope).run(self._stopping)
+                    await _IngestionStream(context, call, memory, gate, scope).run(self._stopping)
                 else:
                     await serve_last_records(call, memory, context.metadata, context.calls)
             finally:
@@ -132,7 +132,7 @@ class IngestionService:
         return None
 
 
-class _Session:
+class _IngestionStream:
     """One stream."""
 
     def __init__(

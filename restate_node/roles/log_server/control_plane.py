@@ -1,6 +1,6 @@
 """Reports to operators on one loglet of this log server: `restate.log_server.LogServerSvc`.
 
-`restatectl replicated-loglet info` and `digest` ask every member of a nodeset, so the answer lists
+`restatectl replicated-loglet info` and `digest` ask every node of a nodeset, so the answer lists
 only what this node holds. If the loglet was never stored here, it is reported as empty and not as
 an error: the operator sees tail 1.
 """

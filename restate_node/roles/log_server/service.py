@@ -182,7 +182,7 @@ class LogServer:
 
     def _on_store(self, peer: Peer, store: Store, reply: Reply) -> None:
         if peer.node is None:
-            raise RpcFailure(RpcCode.FORBIDDEN, "only members may store records")
+            raise RpcFailure(RpcCode.FORBIDDEN, "only nodes of the cluster may store records")
         worker = self.worker(store.loglet)
         if self.state is LogServerState.STARTING_UP and not store.repair:
             reply(worker.state.header(Status.DISABLED))

@@ -62,7 +62,7 @@ async def prepare(
     """
     me = cache.me
     assert me is not None, "a log server starts after its node has joined"
-    member = _member(cache.nodes.value, me)
+    node = _own_node(cache.nodes.value, me)
     marker = _marker(store)
     if marker is not None and marker.id == me.id and store.store.lost_writes:
         logger.error(
@@ -72,8 +72,8 @@ async def prepare(
         # Record the loss now, because a later opening of the store cannot detect it.
         await store.forget_marker()
         marker = None
-    state = member.storage_state
-    generations.learn(member.stores_generation)
+    state = node.storage_state
+    generations.learn(node.stores_generation)
     if marker is None:
         await generations.record(DIRECTORY, me.generation)
     elif marker.id == me.id and generations.is_behind(DIRECTORY):
@@ -83,7 +83,7 @@ async def prepare(
             await _set_state(cache, client, clock, state)
         # Only now: after a crash, either the number or the state must still show the loss.
         await generations.record(DIRECTORY, me.generation)
-    decision = decide_start(me.id, member.name, state, marker, repairable=repairable)
+    decision = decide_start(me.id, node.name, state, marker, repairable=repairable)
     match decision:
         case Serve():
             return StartMode.WHOLE
@@ -153,11 +153,11 @@ async def update_me(
     assert me is not None
 
     def edit(blob: bytes | None) -> bytes | None:
-        assert blob is not None, "the nodes configuration of a member exists"
+        assert blob is not None, "a node that has joined has the nodes configuration"
         configuration = decode_nodes_configuration(blob)
-        member = _member(configuration, me)
-        changed = change(member)
-        if changed == member:
+        node = _own_node(configuration, me)
+        changed = change(node)
+        if changed == node:
             return None
         return encode_nodes_configuration(configuration.updated(changed, hlc(clock.unix_ms())))
 
@@ -167,11 +167,11 @@ async def update_me(
         cache.install_blob(kind, blob)
 
 
-def _member(configuration: NodesConfiguration, me: GenerationalNodeId) -> Node:
-    member = configuration.find(me)
-    if member is None:
-        raise CannotStart(f"{me} is no member of the cluster any more: restart the node")
-    return member
+def _own_node(configuration: NodesConfiguration, me: GenerationalNodeId) -> Node:
+    node = configuration.find(me)
+    if node is None:
+        raise CannotStart(f"{me} is no longer in the cluster: restart the node")
+    return node
 
 
 def _marker(store: LogStore) -> StorageMarker | None:

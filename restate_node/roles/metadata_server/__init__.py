@@ -1,1 +1,1 @@
-"""The metadata server: one member of the Raft group that keeps the metadata of the cluster."""
+"""The metadata server: one voter of the Raft group that keeps the metadata of the cluster."""

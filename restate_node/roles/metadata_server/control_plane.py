@@ -1,4 +1,4 @@
-"""Metadata requests of operators' tools, to one member of the store or to the whole store.
+"""Metadata requests of operators' tools, to one voter of the store or to the whole store.
 
     MetadataServerHandlers  this server: its state, its membership, its keys if it leads
     MetadataProxyHandlers   any node: the keys, through the node's own client
@@ -31,14 +31,14 @@ from restate_node.types.messages.grpc_status import (
     invalid_argument,
 )
 from restate_node.types.messages.metadata import (
-    NOT_MEMBER_TEXT,
     NOT_PROVISIONED_TEXT,
+    NOT_VOTER_TEXT,
+    ChangeReply,
+    ChangeVerdict,
     Executed,
-    MembershipReply,
-    MembershipVerdict,
     NotFounded,
     NotLeading,
-    NotMember,
+    NotVoter,
     Operation,
     ReadValue,
     ReadVersion,
@@ -71,12 +71,12 @@ from restate_node.wire.pb import metadata_server_svc_pb2 as server_pb2
 from restate_node.wire.storage_codec import CodecError
 
 _CODE: Final = {
-    MembershipVerdict.ALREADY_MEMBER: StatusCode.ALREADY_EXISTS,
-    MembershipVerdict.NOT_A_MEMBER: StatusCode.INVALID_ARGUMENT,
-    MembershipVerdict.NOT_LEADER: StatusCode.INTERNAL,
-    MembershipVerdict.FORBIDDEN: StatusCode.PERMISSION_DENIED,
-    MembershipVerdict.REFUSED: StatusCode.FAILED_PRECONDITION,
-    MembershipVerdict.TRY_LATER: StatusCode.UNAVAILABLE,
+    ChangeVerdict.ALREADY_VOTER: StatusCode.ALREADY_EXISTS,
+    ChangeVerdict.NOT_A_VOTER: StatusCode.INVALID_ARGUMENT,
+    ChangeVerdict.NOT_LEADER: StatusCode.INTERNAL,
+    ChangeVerdict.FORBIDDEN: StatusCode.PERMISSION_DENIED,
+    ChangeVerdict.REFUSED: StatusCode.FAILED_PRECONDITION,
+    ChangeVerdict.TRY_LATER: StatusCode.UNAVAILABLE,
 }
 
 
@@ -91,10 +91,10 @@ class MetadataServerHandlers:
         """The state of this server, in every phase."""
         status = self._server.status()
         response = server_pb2.StatusResponse(status=f"MS_{status.phase.name}")
-        if not status.members:
+        if not status.voters:
             return response
-        response.configuration.version.value = status.members_version
-        for node, created_at_millis in status.members.items():
+        response.configuration.version.value = status.voters_version
+        for node, created_at_millis in status.voters.items():
             response.configuration.members[node] = created_at_millis
         if status.leader is not None:
             response.leader = status.leader
@@ -109,12 +109,12 @@ class MetadataServerHandlers:
         return response
 
     async def add_node(self, _: Empty) -> Empty:
-        """Make this node a member."""
+        """Make this node a voter."""
         _check_verdict(await self._server.join_now())
         return Empty()
 
     async def remove_node(self, request: server_pb2.RemoveNodeRequest) -> Empty:
-        """Remove a member; only the leader can."""
+        """Remove a voter; only the leader can."""
         node = PlainNodeId(request.plain_node_id)
         created = request.created_at_millis if request.HasField("created_at_millis") else None
         order = RemoveFromMetadataCluster(node, created)
@@ -198,8 +198,8 @@ class MetadataServerHandlers:
             case NotLeading(leader):
                 hint = "no leader is known" if leader is None else f"ask {plain_text(leader.node)}"
                 raise GrpcError(StatusCode.UNAVAILABLE, f"not leader: {hint}")
-            case NotMember():
-                raise GrpcError(StatusCode.UNAVAILABLE, NOT_MEMBER_TEXT)
+            case NotVoter():
+                raise GrpcError(StatusCode.UNAVAILABLE, NOT_VOTER_TEXT)
             case NotFounded():
                 raise GrpcError(StatusCode.UNAVAILABLE, NOT_PROVISIONED_TEXT)
             case TryAgain(reason):
@@ -248,8 +248,8 @@ class MetadataProxyHandlers:
         return Empty()
 
 
-def _check_verdict(reply: MembershipReply) -> None:
-    if reply.verdict is not MembershipVerdict.DONE:
+def _check_verdict(reply: ChangeReply) -> None:
+    if reply.verdict is not ChangeVerdict.DONE:
         raise GrpcError(_CODE[reply.verdict], reply.reason)
 
 

@@ -1,13 +1,13 @@
-"""The task that keeps the role of a metadata server up to date: member, standby, or retired.
+"""The task that keeps the role of a metadata server up to date: voter, standby, or retired.
 
     blank, but the node has joined a cluster  -> become a standby that can be added
-    standby that should be a member           -> ask the leader, with growing pauses
-    leader                                    -> write the members to the nodes configuration
-    member that was removed unnoticed         -> retire: campaign no more
+    standby that should be a voter            -> ask the leader, with growing pauses
+    leader                                    -> write the voters to the nodes configuration
+    voter that was removed unnoticed          -> retire: campaign no more
     leader of a group that was replaced       -> stop serving
     older copy of the storage                 -> stop serving
 
-A member that has lost its storage never joins by itself: it may have been given the wrong disk. An
+A voter that has lost its storage never joins by itself: it may have been given the wrong disk. An
 operator lets it `rejoin`.
 
 It checks after each change, and a few times per second anyway: a check is only a comparison.
@@ -20,7 +20,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.roles.metadata_server.member import Member
+from restate_node.roles.metadata_server.participant import Participant
 from restate_node.roles.metadata_server.registry import reconciled, wants_to_join
 from restate_node.roles.metadata_server.replica import Replica, Unserved
 from restate_node.runtime.waiters import wait_at_most
@@ -28,10 +28,10 @@ from restate_node.types.backoff import Backoff
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.metadata import (
+    ChangeReply,
+    ChangeVerdict,
     JoinMetadataCluster,
     LeaderHint,
-    MembershipReply,
-    MembershipVerdict,
     MetadataServerPhase,
     RemoveFromMetadataCluster,
 )
@@ -58,10 +58,10 @@ REJOIN_ATTEMPTS_MAX: Final = 6
 Target = PlainNodeId | str
 
 
-class MembershipKeeper:
-    """Serves one Member."""
+class VoteKeeper:
+    """Serves one Voter."""
 
-    def __init__(self, server: Member) -> None:
+    def __init__(self, server: Participant) -> None:
         self._server = server
         self._request_ids = request_ids(server.rng.getrandbits(63))
         self._join_failures = 0
@@ -102,7 +102,7 @@ class MembershipKeeper:
     # ------------------------------------------------------------ leader
 
     async def _leads_in_vain(self, replica: Replica) -> bool:
-        """Whether a recovery has replaced this group: its members have started again, and have not
+        """Whether a recovery has replaced this group: its voters have started again, and have not
         met the recovered one yet.
 
         Once a leader has confirmed its leadership, it has all writes of its group. So if this node
@@ -122,7 +122,7 @@ class MembershipKeeper:
         return True
 
     async def _reconcile(self, replica: Replica) -> None:
-        """Write the members to the nodes configuration. After a concurrent write, the next check
+        """Write the voters to the nodes configuration. After a concurrent write, the next check
         repeats it."""
         server = self._server
         try:
@@ -132,7 +132,7 @@ class MembershipKeeper:
             return
         if configuration.version == 0:
             return
-        wanted = reconciled(configuration, replica.members, hlc(server.clock.unix_ms()))
+        wanted = reconciled(configuration, replica.voters, hlc(server.clock.unix_ms()))
         if wanted is None:
             return
         command = Put(
@@ -153,7 +153,7 @@ class MembershipKeeper:
         if not wants_to_join(me, self._server.options.auto_join) or now < self._next_join:
             return
         reply = await self.join(automatic=True)
-        if reply.verdict in (MembershipVerdict.DONE, MembershipVerdict.ALREADY_MEMBER):
+        if reply.verdict in (ChangeVerdict.DONE, ChangeVerdict.ALREADY_VOTER):
             self._join_failures = 0
         else:
             self._join_failures += 1
@@ -161,23 +161,23 @@ class MembershipKeeper:
         pause_s = JOIN_BACKOFF.pause_s(self._join_failures, self._server.rng)
         self._next_join = self._server.clock.monotonic() + pause_s
 
-    def _report(self, reply: MembershipReply) -> None:
+    def _report(self, reply: ChangeReply) -> None:
         """Log each new reason once."""
         if reply.reason != self._last_refusal:
             self._last_refusal = reply.reason
             logger.warning("metadata server not a member yet", reason=reply.reason)
 
-    async def join(self, *, automatic: bool) -> MembershipReply:
+    async def join(self, *, automatic: bool) -> ChangeReply:
         """Ask servers until the leader has answered, or none is left."""
         server, replica = self._server, self._server.replica
         if server.refusal is not None:
-            return MembershipReply(MembershipVerdict.FORBIDDEN, server.refusal)
+            return ChangeReply(ChangeVerdict.FORBIDDEN, server.refusal)
         if replica is None:
             text = "the node has not joined the cluster yet: provision it or wait"
-            return MembershipReply(MembershipVerdict.REFUSED, text)
+            return ChangeReply(ChangeVerdict.REFUSED, text)
         if server.phase is MetadataServerPhase.MEMBER:
             text = "cannot add node because it is still a member of the metadata cluster"
-            return MembershipReply(MembershipVerdict.ALREADY_MEMBER, text)
+            return ChangeReply(ChangeVerdict.ALREADY_VOTER, text)
         identity = server.cache.identity()
         request = JoinMetadataCluster(
             replica.me,
@@ -185,38 +185,38 @@ class MembershipKeeper:
             identity.cluster_name,
             identity.fingerprint,
             automatic,
-            replica.members.recovered_at_millis if len(replica.members) else None,
+            replica.voters.recovered_at_millis if len(replica.voters) else None,
         )
         return await self._ask_leader(request, self._servers(replica.me))
 
-    async def rejoin(self) -> MembershipReply:
+    async def rejoin(self) -> ChangeReply:
         """Join for an operator, also if the group still counts on a storage that this node lost.
 
         The group first removes that storage, and with it the promises that it has forgotten. This
-        needs a majority of the other members, so an older copy is never replaced while it may be
+        needs a majority of the other voters, so an older copy is never replaced while it may be
         all that is left.
         """
         async with self._rejoining:
             server, reply = self._server, await self.join(automatic=False)
             me = server.cache.me
             is_unfit = server.refusal is not None and not server.is_older_copy
-            if reply.verdict is not MembershipVerdict.FORBIDDEN or me is None or is_unfit:
+            if reply.verdict is not ChangeVerdict.FORBIDDEN or me is None or is_unfit:
                 return reply
             order = RemoveFromMetadataCluster(me.id)
             removal = await self._ask_leader(order, self._servers(me.id))
-            if removal.verdict not in (MembershipVerdict.DONE, MembershipVerdict.NOT_A_MEMBER):
+            if removal.verdict not in (ChangeVerdict.DONE, ChangeVerdict.NOT_A_VOTER):
                 return removal
             await server.replace_older_copy(me.id)
             for attempt in range(REJOIN_ATTEMPTS_MAX):
                 reply = await self.join(automatic=False)
-                if reply.verdict is not MembershipVerdict.TRY_LATER:
+                if reply.verdict is not ChangeVerdict.TRY_LATER:
                     break
                 await asyncio.sleep(JOIN_BACKOFF.pause_s(attempt, server.rng))
             return reply
 
     async def _ask_leader(
         self, request: JoinMetadataCluster | RemoveFromMetadataCluster, servers: list[Target]
-    ) -> MembershipReply:
+    ) -> ChangeReply:
         asked: set[Target] = set()
         reasons: list[str] = []
         while servers and len(asked) < SERVERS_ASKED_MAX:
@@ -226,17 +226,17 @@ class MembershipKeeper:
             asked.add(target)
             try:
                 reply = await self._server.fabric.call(
-                    target, request, MembershipReply, timeout_s=JOIN_TIMEOUT_S
+                    target, request, ChangeReply, timeout_s=JOIN_TIMEOUT_S
                 )
             except RpcFailure as failure:
                 reasons.append(f"[{target}] {failure}")
                 continue
-            if reply.verdict is not MembershipVerdict.NOT_LEADER:
+            if reply.verdict is not ChangeVerdict.NOT_LEADER:
                 return reply
             reasons.append(f"[{target}] {reply.reason}")
             servers[:0] = self._followed(reply.leader)
         text = "; ".join(reasons) or "no other metadata server is known"
-        return MembershipReply(MembershipVerdict.TRY_LATER, f"no leader was found: {text}")
+        return ChangeReply(ChangeVerdict.TRY_LATER, f"no leader was found: {text}")
 
     def _followed(self, hint: LeaderHint | None) -> list[Target]:
         if hint is None:
@@ -246,11 +246,11 @@ class MembershipKeeper:
         return [] if hint.address is None else [hint.address]
 
     def _servers(self, me: PlainNodeId) -> list[Target]:
-        """The servers to ask: the known leader, the members, then all others with the role."""
+        """The servers to ask: the known leader, the voters, then all others with the role."""
         nodes = self._server.cache.nodes.value.with_role(Role.METADATA_SERVER)
-        members = [
+        voters = [
             node.id for node in nodes if node.metadata_server_state is MetadataServerState.MEMBER
         ]
-        others = [node.id for node in nodes if node.id not in members]
-        found: list[Target] = [*self._followed(self._server.leader_hint()), *members, *others]
+        others = [node.id for node in nodes if node.id not in voters]
+        found: list[Target] = [*self._followed(self._server.leader_hint()), *voters, *others]
         return [target for target in found if target != me]

@@ -4,20 +4,20 @@
     large  -> RaftFragments, each sent after the answer to the one before; at most one such message
               per receiver is under way, and a second one is dropped meanwhile
 
-Each message names the time at which its group was recovered from one member, if it was. If a
+Each message names the time at which its group was recovered from one voter, if it was. If a
 message comes from a group without the latest recovery, the receiver drops it and only reports the
 recovery.
 
 The fabric's handshake refuses nodes of other clusters. But it cannot detect that the disk of a node
 was replaced: such a node has the same id and has lost its votes. So each message names the storages
 of sender and receiver. The receiver drops a message for another storage, and a reply of another
-storage than that of the member. It accepts requests of a *newer* storage: a node leads or campaigns
-only if its members know it by that storage, so the receiver's list of members is outdated.
+storage than that of the voter. It accepts requests of a *newer* storage: a node leads or campaigns
+only if its voters know it by that storage, so the receiver's list of voters is outdated.
 
 An older copy of a storage has the right id, but has lost votes, too. So each message also names the
 generation that the receiver's storage must have seen, and a storage that has not receives nothing.
 
-A new member may get a message of a leader that is in no nodes configuration that it knows. So the
+A new voter may get a message of a leader that is in no nodes configuration that it knows. So the
 envelope contains the address for the reply.
 """
 
@@ -49,8 +49,8 @@ from restate_node.types.raft import (
     AppendEntries,
     InstallSnapshot,
     LeaderReply,
-    Members,
     RaftMessage,
+    Voters,
 )
 
 logger = structlog.get_logger(__name__)
@@ -64,7 +64,7 @@ _decoder: msgspec.msgpack.Decoder[RaftMessage] = msgspec.msgpack.Decoder(RaftMes
 
 Deliver = Callable[[RaftMessage], None]
 LeftBehind = Callable[[int], None]
-"""Called with the time at which another member recovered the group."""
+"""Called with the time at which another voter recovered the group."""
 IsCurrent = Callable[[int], bool]
 """Whether this storage has seen that generation of its node, and all that were named before."""
 
@@ -91,7 +91,7 @@ class RaftTransport:
         fabric: Fabric,
         cache: MetadataCache,
         tasks: TaskCenter,
-        members: Callable[[], Members],
+        voters: Callable[[], Voters],
         deliver: Deliver,
         left_behind: LeftBehind,
         is_current: IsCurrent,
@@ -106,7 +106,7 @@ class RaftTransport:
         self._fabric = fabric
         self._cache = cache
         self._tasks = tasks
-        self._members = members
+        self._voters = voters
         self._deliver = deliver
         self._left_behind = left_behind
         self._is_current = is_current
@@ -141,8 +141,8 @@ class RaftTransport:
         storage = self._storage_of(receiver)
         if storage is None:
             return None
-        members = self._members()
-        group = members.recovered_at_millis if len(members) else None
+        voters = self._voters()
+        group = voters.recovered_at_millis if len(voters) else None
         generation = max(
             self._cache.stores_generation_of(receiver), self._generations.get(receiver, 0)
         )
@@ -150,7 +150,7 @@ class RaftTransport:
 
     def _storage_of(self, node: PlainNodeId) -> int | None:
         """The node's newest known storage. The id of a storage is the time of its creation."""
-        known = (self._members().created_at_millis.get(node), self._storages.get(node))
+        known = (self._voters().created_at_millis.get(node), self._storages.get(node))
         return max((storage for storage in known if storage is not None), default=None)
 
     def _target(self, receiver: PlainNodeId) -> PlainNodeId | str | None:
@@ -235,8 +235,8 @@ class RaftTransport:
             return False
         if not self._is_current(route.receiver_generation):
             return False
-        member = self._members().created_at_millis.get(sender)
-        if member is not None and not _may_speak(member, route.sender_storage, message):
+        voter = self._voters().created_at_millis.get(sender)
+        if voter is not None and not _may_speak(voter, route.sender_storage, message):
             return False
         self._storages[sender] = route.sender_storage
         self._addresses[sender] = route.sender_address
@@ -245,9 +245,9 @@ class RaftTransport:
     def _is_of_our_group(self, route: RaftRoute) -> bool:
         """Whether both belong to the same recovery of the group. If not, the node with the older
         one is notified of the later recovery."""
-        members = self._members()
-        ours, theirs = members.recovered_at_millis, route.recovered_at_millis
-        if not len(members) or theirs is None or theirs == ours:
+        voters = self._voters()
+        ours, theirs = voters.recovered_at_millis, route.recovered_at_millis
+        if not len(voters) or theirs is None or theirs == ours:
             return True
         if theirs > ours:
             self._left_behind(theirs)
@@ -256,10 +256,10 @@ class RaftTransport:
         return False
 
 
-def _may_speak(member: int, storage: int, message: RaftMessage) -> bool:
+def _may_speak(voter: int, storage: int, message: RaftMessage) -> bool:
     if isinstance(message, LeaderReply | AnyVoteReply):
-        return storage == member
-    return storage >= member
+        return storage == voter
+    return storage >= voter
 
 
 def _is_large(message: RaftMessage) -> bool:

@@ -1,9 +1,9 @@
-"""Plans a recovery from one member: new versions of stored objects, and a preview for operators.
+"""Plans a recovery from one voter: new versions of stored objects, and a preview for operators.
 
     stored here ──────┐
-    copies of nodes ──┴─ the newer ─▶ version + VERSION_STRIDE ─▶ a Put behind the new members
+    copies of nodes ──┴─ the newer ─▶ version + VERSION_STRIDE ─▶ a Put behind the new voters
 
-The lost members may have written versions that this member never got, and nodes may have seen them.
+The lost voters may have written versions that this voter never got, and nodes may have seen them.
 A version must not have two contents, and caches never go back. So the recovery moves every object
 to a version far above all versions that can be lost. It does the same with leader epochs, because
 two leaders of a partition must not have the same epoch. All nodes cache four of the objects. The
@@ -30,7 +30,7 @@ from restate_node.roles.metadata_server.registry import reconciled
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version, plain_text
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import Put, RequestId, Unconditional, VersionedValue
-from restate_node.types.raft import EntryKind, Members
+from restate_node.types.raft import EntryKind, Voters
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import RULE_BOOK_KEY, partition_of_key
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
@@ -43,7 +43,7 @@ from restate_node.wire.partitions import (
 from restate_node.wire.storage_codec import CodecError, decode_any, decode_version, encode_shape
 
 VERSION_STRIDE: Final = 1 << 20
-"""More writes than one member can have missed; a version has room for four thousand recoveries."""
+"""More writes than one voter can have missed; a version has room for four thousand recoveries."""
 
 _KIND_OF: Final = {key: kind for kind, key in KEY_OF.items()}
 
@@ -66,7 +66,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True):
 
     me: PlainNodeId
     restored: RestoredState
-    former: Members
+    former: Voters
     last_index: int
     keys: tuple[RecoveredKey, ...]
     recovery: recovery.GroupRecovery
@@ -112,23 +112,23 @@ def plan_recovery(
     now_millis: int,
     now_hlc: int,
 ) -> RecoveryPlan:
-    """The batch that makes `me` the only member; `copies` are the newest that any node has."""
-    members = recovery.members_after(restored, me, storage_id, now_millis)
+    """The batch that makes `me` the only voter; `copies` are the newest that any node has."""
+    voters = recovery.voters_after(restored, me, storage_id, now_millis)
     kv = replayed(restored)
     cached = {KEY_OF[kind]: blob for kind, blob in copies.items()}
     rows: list[RecoveredKey] = []
     commands: list[bytes] = []
     for key in sorted({*kv.keys(), *cached}):
-        value = _renumbered(key, kv.get(key), cached.get(key), members, now_hlc)
+        value = _renumbered(key, kv.get(key), cached.get(key), voters, now_hlc)
         copied = decode_version(cached[key]) if key in cached else None
         after = None if value is None else value.version
         rows.append(RecoveredKey(key, kv.version(key), copied, after))
         if value is not None:
-            request = RequestId(members.recovered_at_millis, len(commands) + 1)
+            request = RequestId(voters.recovered_at_millis, len(commands) + 1)
             commands.append(encode_command(Put(request, key, value, Unconditional())))
-    batch = recovery.recover(restored, members, me, commands)
+    batch = recovery.recover(restored, voters, me, commands)
     last_index = batch.entries[0].index - 1
-    former = recovery.stored_members(restored)
+    former = recovery.stored_voters(restored)
     return RecoveryPlan(me, restored, former, last_index, tuple(rows), batch)
 
 
@@ -136,7 +136,7 @@ def _renumbered(
     key: str,
     stored: VersionedValue | None,
     cached: bytes | None,
-    members: Members,
+    voters: Voters,
     now_hlc: int,
 ) -> VersionedValue | None:
     """The newer of both under a new version; None if the key is not one that nodes agree on."""
@@ -148,7 +148,7 @@ def _renumbered(
         version = Version(highest + VERSION_STRIDE)
         kind, partition = _KIND_OF.get(key), partition_of_key(key)
         if kind is not None:
-            return VersionedValue(version, _object(kind, newest, version, members, now_hlc))
+            return VersionedValue(version, _object(kind, newest, version, voters, now_hlc))
         if key == RULE_BOOK_KEY:
             return VersionedValue(version, encode_shape({**decode_any(newest), "version": version}))
         if partition is not None:
@@ -159,12 +159,12 @@ def _renumbered(
 
 
 def _object(
-    kind: MetadataKind, blob: bytes, version: Version, members: Members, now_hlc: int
+    kind: MetadataKind, blob: bytes, version: Version, voters: Voters, now_hlc: int
 ) -> bytes:
     match kind:
         case MetadataKind.NODES_CONFIGURATION:
             nodes = decode_nodes_configuration(blob)
-            nodes = reconciled(nodes, members, now_hlc) or nodes
+            nodes = reconciled(nodes, voters, now_hlc) or nodes
             return encode_nodes_configuration(replace(nodes, version=version))
         case MetadataKind.LOGS:
             return encode_logs(replace(decode_logs(blob), version=version))

@@ -1,5 +1,5 @@
 """`RecoverMetadata` of `restate_node.operator.OperatorSvc`: an operator continues the metadata
-cluster from this member.
+cluster from this voter.
 
 It is available as soon as the node has started, long before the node has joined the cluster:
 joining needs a metadata cluster. Without `accept_loss` it only returns the plan.
@@ -27,7 +27,7 @@ class RecoveryHandlers:
     async def recover(
         self, request: messages.RecoverMetadataRequest
     ) -> messages.RecoverMetadataResponse:
-        """Return what would be lost. If the request accepts the loss, make this member the only
+        """Return what would be lost. If the request accepts the loss, make this voter the only
         one. After an unknown outcome, check the status before you repeat it: each call is a new
         recovery.
         """

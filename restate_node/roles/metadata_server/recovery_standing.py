@@ -1,6 +1,6 @@
-"""Checks whether a metadata group may be continued from one member, by asking the other members.
+"""Checks whether a metadata group may be continued from one voter, by asking the other voters.
 
-    a majority answers             nothing is lost: wait for its leader, or remove dead members
+    a majority answers             nothing is lost: wait for its leader, or remove dead voters
     another one has more entries   continue from that one
 
 An operator can override both, for example if the others answer but cannot continue.
@@ -29,7 +29,7 @@ STATUS_TIMEOUT_S: Final = 2.0
 
 
 class RecoveryStanding(msgspec.Struct, frozen=True):
-    """A member, and the other members that answer."""
+    """A voter, and the other voters that answer."""
 
     me: PlainNodeId
     status: RaftStatus
@@ -38,17 +38,17 @@ class RecoveryStanding(msgspec.Struct, frozen=True):
 
 
 async def standing_of(me: PlainNodeId, status: RaftStatus, fabric: Fabric) -> RecoveryStanding:
-    """Ask all other members. Raises RecoveryRefused if there are none."""
-    others = sorted(node for node in status.members.created_at_millis if node != me)
+    """Ask all other voters. Raises RecoveryRefused if there are none."""
+    others = sorted(node for node in status.voters.created_at_millis if node != me)
     if not others:
-        raise RecoveryRefused(f"{plain_text(me)} is the only member already: nothing to recover")
+        raise RecoveryRefused(f"{plain_text(me)} is the only voter already: nothing to recover")
     answers = await asyncio.gather(*(_ask(fabric, node) for node in others))
     present = {
         node: answer
         for node, answer in zip(others, answers, strict=True)
         if answer is not None
         and answer.phase is MetadataServerPhase.MEMBER
-        and answer.storage == status.members.created_at_millis[node]
+        and answer.storage == status.voters.created_at_millis[node]
     }
     return RecoveryStanding(me, status, tuple(present), _objection(status, present))
 
@@ -63,10 +63,10 @@ async def _ask(fabric: Fabric, node: PlainNodeId) -> MetadataServerStatus | None
 
 def _objection(status: RaftStatus, present: dict[PlainNodeId, MetadataServerStatus]) -> str | None:
     names = ", ".join(plain_text(node) for node in present)
-    if len(present) + 1 >= majority_count(status.members):
+    if len(present) + 1 >= majority_count(status.voters):
         return (
-            f"a majority of the members answers, with {names}: nothing is lost. Wait for a leader; "
-            "remove members that are gone with `restatectl metadata-server remove-node`"
+            f"a majority of the voters answers, with {names}: nothing is lost. Wait for a leader; "
+            "remove voters that are gone with `restatectl metadata-server remove-node`"
         )
     for node, answer in present.items():
         if answer.last_index > status.last_index:

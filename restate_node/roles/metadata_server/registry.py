@@ -1,11 +1,11 @@
 """Keeps the nodes configuration in agreement with the Raft group.
 
-Raft decides which nodes are members. All other nodes read it from the nodes configuration, from the
+Raft decides which nodes are voters. All other nodes read it from the nodes configuration, from the
 `metadata_server_state` of each node. So the leader writes there what Raft has decided:
 
-    member of the group      -> member
-    no member, says member   -> standby
-    no member, provisioning  -> left alone: that node will ask to join
+    voter of the group       -> voter
+    no voter, says voter     -> standby
+    no voter, provisioning  -> left alone: that node will ask to join
 
 The leader writes through the store, with a precondition, so it never undoes changes of others. This
 module only decides; `keeper` and `service` drive it.
@@ -17,18 +17,18 @@ from dataclasses import replace
 
 from restate_node.types.ids import PlainNodeId, Version, plain_text
 from restate_node.types.messages.metadata import (
+    ChangeReply,
+    ChangeVerdict,
     JoinMetadataCluster,
-    MembershipReply,
-    MembershipVerdict,
 )
 from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
-from restate_node.types.raft import Members
+from restate_node.types.raft import Voters
 
 
-def registered_state(node: Node, members: Members) -> MetadataServerState:
+def registered_state(node: Node, voters: Voters) -> MetadataServerState:
     """The state that the nodes configuration should have for that node."""
-    if node.id in members:
+    if node.id in voters:
         return MetadataServerState.MEMBER
     if node.metadata_server_state is MetadataServerState.MEMBER:
         return MetadataServerState.STANDBY
@@ -36,13 +36,13 @@ def registered_state(node: Node, members: Members) -> MetadataServerState:
 
 
 def reconciled(
-    configuration: NodesConfiguration, members: Members, now_hlc: int
+    configuration: NodesConfiguration, voters: Voters, now_hlc: int
 ) -> NodesConfiguration | None:
     """The next version, in agreement with the group; None if it agrees already."""
     changed = {
         node.id: replace(node, metadata_server_state=state)
-        for node in configuration.members()
-        if (state := registered_state(node, members)) is not node.metadata_server_state
+        for node in configuration.all_nodes()
+        if (state := registered_state(node, voters)) is not node.metadata_server_state
     }
     if not changed:
         return None
@@ -55,7 +55,7 @@ def reconciled(
 
 
 def wants_to_join(node: Node, auto_join: bool) -> bool:
-    """Whether that node, which is no member, should ask to become one by itself."""
+    """Whether that node, which is no voter, should ask to become one by itself."""
     match node.metadata_server_state:
         case MetadataServerState.MEMBER:
             return True
@@ -69,31 +69,31 @@ def objection_to_join(
     request: JoinMetadataCluster,
     identity: ClusterIdentity | None,
     configuration: NodesConfiguration,
-    members: Members,
-) -> MembershipReply | None:
-    """Why that node may not become a member now; None if it may."""
+    voters: Voters,
+) -> ChangeReply | None:
+    """Why that node may not become a voter now; None if it may."""
     name = plain_text(request.node)
     group = request.recovered_at_millis
-    if group is not None and group != members.recovered_at_millis:
-        return MembershipReply(MembershipVerdict.FORBIDDEN, left_behind_text(name))
+    if group is not None and group != voters.recovered_at_millis:
+        return ChangeReply(ChangeVerdict.FORBIDDEN, left_behind_text(name))
     asked = ClusterIdentity(request.cluster_name, request.fingerprint)
     if asked != identity:
         text = f"{name} belongs to another cluster: check its addresses and its data directory"
-        return MembershipReply(MembershipVerdict.FORBIDDEN, text)
-    known = members.created_at_millis.get(request.node)
+        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
+    known = voters.created_at_millis.get(request.node)
     if known == request.created_at_millis:
         text = "cannot add node because it is still a member of the metadata cluster"
-        return MembershipReply(MembershipVerdict.ALREADY_MEMBER, text)
+        return ChangeReply(ChangeVerdict.ALREADY_VOTER, text)
     if known is not None:
         text = (
             f"node '{name}' has registered before with a different storage id: it has lost its "
             f"disk; restore its vote with `restatectl metadata-server add-node {name}`"
         )
-        return MembershipReply(MembershipVerdict.FORBIDDEN, text)
+        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
     node = configuration.node(request.node)
     if node is None:
         text = f"node '{name}' is not in the nodes configuration: let it join the cluster first"
-        return MembershipReply(MembershipVerdict.FORBIDDEN, text)
+        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
     return _objection_to_state(node, request.automatic)
 
 
@@ -101,31 +101,31 @@ def left_behind_text(name: str) -> str:
     """The operator's instructions for a storage whose group a recovery has replaced."""
     return (
         f"{name} holds metadata of a group that was continued without it by `restatectl "
-        "metadata-server recover`: it is not used any more. To make it a member again, stop the "
+        "metadata-server recover`: it is not used any more. To make it a voter again, stop the "
         "node, move its directory replicated-metadata-server away, start it, and add it with "
         "`restatectl metadata-server add-node`"
     )
 
 
-def _objection_to_state(node: Node, automatic: bool) -> MembershipReply | None:
+def _objection_to_state(node: Node, automatic: bool) -> ChangeReply | None:
     name = plain_text(node.id)
     if not node.has_role(Role.METADATA_SERVER):
         text = f"node '{name}' does not have the metadata-server role: add it and restart the node"
-        return MembershipReply(MembershipVerdict.FORBIDDEN, text)
+        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
     if automatic and node.metadata_server_state is not MetadataServerState.PROVISIONING:
         text = f"node '{name}' was removed: add it with restatectl metadata-server add-node"
-        return MembershipReply(MembershipVerdict.REFUSED, text)
+        return ChangeReply(ChangeVerdict.REFUSED, text)
     return None
 
 
 def objection_to_removal(
-    node: PlainNodeId, created_at_millis: int | None, members: Members
-) -> MembershipReply | None:
+    node: PlainNodeId, created_at_millis: int | None, voters: Voters
+) -> ChangeReply | None:
     """Why that node cannot be removed; None if it can."""
-    known = members.created_at_millis.get(node)
+    known = voters.created_at_millis.get(node)
     if known is None or created_at_millis not in (None, known):
         text = f"node '{plain_text(node)}' is not a member"
-        return MembershipReply(MembershipVerdict.NOT_A_MEMBER, text)
-    if len(members) == 1:
-        return MembershipReply(MembershipVerdict.REFUSED, "cannot remove the only member")
+        return ChangeReply(ChangeVerdict.NOT_A_VOTER, text)
+    if len(voters) == 1:
+        return ChangeReply(ChangeVerdict.REFUSED, "cannot remove the only member")
     return None

@@ -1,13 +1,13 @@
 """One replica of the metadata store: the Raft core, the state machine, and the task that drives
 both.
 
-    execute, read, change_members --+                +--> storage (one batch, one fsync)
+    execute, read, change_voters --+                +--> storage (one batch, one fsync)
     receive ------------------------+--> RaftCore ---+--> transport
     tick ---------------------------+      Ready     +--> MetadataKv --> waiting callers
 
 The task handles one `Ready` at a time, in the order that `protocol.raft.ready` demands. Requests
 that arrive during its fsync go into the core at once, and are written together in the next batch:
-that is the group commit. A single idle member writes and sends nothing.
+that is the group commit. A single idle voter writes and sends nothing.
 
 A waiting caller gets the outcome of its entry. If the leadership was lost before, it gets the error
 that the outcome is unknown. The client then repeats the request with the same request id.
@@ -31,7 +31,6 @@ from restate_node.protocol.raft.core import RaftCore
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import (
     Busy,
-    MembershipChange,
     NotLeader,
     ProposalId,
     ProposalRefused,
@@ -40,6 +39,7 @@ from restate_node.protocol.raft.ready import (
     Ready,
     RestoredState,
     SoftState,
+    VoterChange,
 )
 from restate_node.roles.metadata_server.storage import RaftStorage
 from restate_node.types.ids import PlainNodeId
@@ -60,11 +60,11 @@ from restate_node.types.raft import (
     Entry,
     EntryKind,
     Index,
-    Members,
     RaftMessage,
     RaftRole,
     Snapshot,
     Term,
+    Voters,
 )
 
 logger = structlog.get_logger(__name__)
@@ -98,7 +98,7 @@ class NotLeading(Unserved):
 
 
 class ChangeRefused(Exception):
-    """The change of members is invalid. Repeating it does not help."""
+    """The change of voters is invalid. Repeating it does not help."""
 
 
 class _Waiting(msgspec.Struct, frozen=True):
@@ -154,7 +154,7 @@ class Replica:
         self._publish_all()
 
     def attach(self, send: Callable[[RaftMessage], None], on_change: Callable[[], None]) -> None:
-        """Set the callbacks for messages, and for possible changes of leader or members."""
+        """Set the callbacks for messages, and for possible changes of leader or voters."""
         self._send = send
         self._on_change = on_change
 
@@ -166,9 +166,9 @@ class Replica:
         return self._core.status()
 
     @property
-    def members(self) -> Members:
-        """The current members, committed or not."""
-        return self._core.members
+    def voters(self) -> Voters:
+        """The current voters, committed or not."""
+        return self._core.voters
 
     @property
     def leader(self) -> PlainNodeId | None:
@@ -181,14 +181,14 @@ class Replica:
         return self._core.status().role is RaftRole.LEADER
 
     @property
-    def is_member(self) -> bool:
+    def is_voter(self) -> bool:
         """Whether this storage may vote."""
-        return self._core.members.created_at_millis.get(self.me) == self.storage_id
+        return self._core.voters.created_at_millis.get(self.me) == self.storage_id
 
     @property
     def is_retired(self) -> bool:
         """Removed without a message from the leader: it is a standby in the nodes configuration,
-        and no leader contacts it. It must not disturb the remaining members by campaigns.
+        and no leader contacts it. It must not disturb the remaining voters by campaigns.
         """
         return self._retired and self.leader is None
 
@@ -208,10 +208,10 @@ class Replica:
         assert outcome is not None, "a command came to no outcome"
         return outcome
 
-    async def change_members(self, change: MembershipChange) -> None:
-        """Replicate a change of members. Raises Unserved, ChangeRefused."""
+    async def change_voters(self, change: VoterChange) -> None:
+        """Replicate a change of voters. Raises Unserved, ChangeRefused."""
         self._check_space()
-        proposal = self._core.propose_members(change)
+        proposal = self._core.propose_voters(change)
         if isinstance(proposal, ProposalRefused):
             raise ChangeRefused(proposal.reason)
         await self._decision(self._accepted(proposal))
@@ -240,7 +240,7 @@ class Replica:
         """If this replica leads, let one of `successors` lead; without them, any other voter."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        others = [node for node in self.members.created_at_millis if node != self.me]
+        others = [node for node in self.voters.created_at_millis if node != self.me]
         for node in (one for one in others if successors is None or one in successors):
             if not self.leads:
                 return
@@ -337,7 +337,7 @@ class Replica:
 
     def _tick(self) -> None:
         """After its start, a replica asks for pre-votes at each tick, until it hears of a leader or
-        an election. So a cluster that restarts does not wait for the election timeout. Members that
+        an election. So a cluster that restarts does not wait for the election timeout. Voters that
         have a leader refuse, and nothing changes.
         """
         self._core.tick()

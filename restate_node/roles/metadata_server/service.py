@@ -1,8 +1,8 @@
-"""The metadata server role: answers the requests for a `member`.
+"""The metadata server role: answers the requests for a `Participant`.
 
 KvRequest ------------+            +--> Replica (core, state machine, storage)
 Join, Remove, Status -+--> here ---+
-control plane --------+            +--> Registry: members <-> nodes configuration
+control plane --------+            +--> Registry: voters <-> nodes configuration
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from functools import cached_property
 from typing import assert_never
 
-from restate_node.protocol.raft.ready import AddMember, RemoveMember
-from restate_node.roles.metadata_server.keeper import MembershipKeeper
-from restate_node.roles.metadata_server.member import Member
+from restate_node.protocol.raft.ready import AddVoter, RemoveVoter
+from restate_node.roles.metadata_server.keeper import VoteKeeper
 from restate_node.roles.metadata_server.operation_metrics import measured
+from restate_node.roles.metadata_server.participant import Participant
 from restate_node.roles.metadata_server.registry import (
     objection_to_join,
     objection_to_removal,
@@ -25,17 +25,17 @@ from restate_node.types.messages import metadata as messages
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.metadata import (
     Answer,
+    ChangeReply,
+    ChangeVerdict,
     Executed,
     GroupRecovered,
     JoinMetadataCluster,
     KvReply,
     KvRequest,
-    MembershipReply,
-    MembershipVerdict,
     MetadataServerPhase,
     MetadataServerStatusRequest,
     NotFounded,
-    NotMember,
+    NotVoter,
     Operation,
     ReadValue,
     ReadVersion,
@@ -53,7 +53,7 @@ from restate_node.types.metadata_kv import (
 from restate_node.types.nodes import MetadataServerState
 
 
-class MetadataServer(Member):
+class MetadataServer(Participant):
     """One per node with the role. `start`, then `hand_over` and `close` when the node stops."""
 
     async def start(self) -> None:
@@ -65,8 +65,8 @@ class MetadataServer(Member):
         )
 
     @cached_property
-    def _keeper(self) -> MembershipKeeper:
-        return MembershipKeeper(self)
+    def _keeper(self) -> VoteKeeper:
+        return VoteKeeper(self)
 
     def _serve(self) -> None:
         router = self.fabric.router
@@ -93,11 +93,11 @@ class MetadataServer(Member):
             case MetadataServerPhase.STANDBY:
                 if isinstance(operation, Provision):
                     return Executed(Provisioned(newly_provisioned=False))
-                return NotMember(self.leader_hint())
+                return NotVoter(self.leader_hint())
             case MetadataServerPhase.MEMBER:
-                return await self._answer_as_member(operation)
+                return await self._answer_as_voter(operation)
 
-    async def _answer_as_member(self, operation: Operation) -> Answer:
+    async def _answer_as_voter(self, operation: Operation) -> Answer:
         replica = self.replica
         assert replica is not None
         try:
@@ -134,13 +134,13 @@ class MetadataServer(Member):
 
     # ------------------------------------------------------------ membership
 
-    async def join_now(self) -> MembershipReply:
-        """Make this node a member, for an operator."""
+    async def join_now(self) -> ChangeReply:
+        """Make this node a voter, for an operator."""
         return await self._keeper.rejoin()
 
     @property
     def has_lost_vote(self) -> bool:
-        """Whether the cluster counts this node as a member, although it does not serve as one."""
+        """Whether the cluster counts this node as a voter, although it does not serve as one."""
         me = self.cache.nodes.value.by_name(self.node_name)
         is_counted = me is not None and me.metadata_server_state is MetadataServerState.MEMBER
         return is_counted and self.phase is not MetadataServerPhase.MEMBER
@@ -148,55 +148,55 @@ class MetadataServer(Member):
     async def restore_vote(self) -> str | None:
         """`join_now` for the repair of this node. Returns the error, if any."""
         reply = await self.join_now()
-        if reply.verdict in (MembershipVerdict.DONE, MembershipVerdict.ALREADY_MEMBER):
+        if reply.verdict in (ChangeVerdict.DONE, ChangeVerdict.ALREADY_VOTER):
             return None
         return (
             f"its metadata vote was not restored ({reply.reason}): use `restatectl metadata-server "
             "add-node`"
         )
 
-    async def add(self, join: JoinMetadataCluster) -> MembershipReply:
-        """Make that node a member, if this is the leader."""
+    async def add(self, join: JoinMetadataCluster) -> ChangeReply:
+        """Make that node a voter, if this is the leader."""
 
-        async def change(replica: Replica) -> MembershipReply | None:
+        async def change(replica: Replica) -> ChangeReply | None:
             objection = objection_to_join(
-                join, replica.kv.identity, self.stored_nodes(), replica.members
+                join, replica.kv.identity, self.stored_nodes(), replica.voters
             )
             if objection is None:
-                await replica.change_members(AddMember(join.node, join.created_at_millis))
+                await replica.change_voters(AddVoter(join.node, join.created_at_millis))
             return objection
 
         return await self._change(change)
 
-    async def remove(self, order: RemoveFromMetadataCluster) -> MembershipReply:
-        """Remove that member, if this is the leader."""
+    async def remove(self, order: RemoveFromMetadataCluster) -> ChangeReply:
+        """Remove that voter, if this is the leader."""
 
-        async def change(replica: Replica) -> MembershipReply | None:
-            objection = objection_to_removal(order.node, order.created_at_millis, replica.members)
+        async def change(replica: Replica) -> ChangeReply | None:
+            objection = objection_to_removal(order.node, order.created_at_millis, replica.voters)
             if objection is None:
-                await replica.change_members(RemoveMember(order.node, order.created_at_millis))
+                await replica.change_voters(RemoveVoter(order.node, order.created_at_millis))
             return objection
 
         return await self._change(change)
 
     async def _change(
-        self, change: Callable[[Replica], Awaitable[MembershipReply | None]]
-    ) -> MembershipReply:
+        self, change: Callable[[Replica], Awaitable[ChangeReply | None]]
+    ) -> ChangeReply:
         replica = self.replica
         if replica is None or self.phase is not MetadataServerPhase.MEMBER:
             hint = self.leader_hint()
-            return MembershipReply(MembershipVerdict.NOT_LEADER, messages.NOT_MEMBER_TEXT, hint)
+            return ChangeReply(ChangeVerdict.NOT_LEADER, messages.NOT_VOTER_TEXT, hint)
         try:
             await replica.read_barrier()
             objection = await change(replica)
         except NotLeading:
             text = "command needs to be processed by the metadata cluster leader"
-            return MembershipReply(MembershipVerdict.NOT_LEADER, text, self.leader_hint())
+            return ChangeReply(ChangeVerdict.NOT_LEADER, text, self.leader_hint())
         except Unserved as error:
             text = f"pending reconfiguration, try at a later point: {error.reason}"
-            return MembershipReply(MembershipVerdict.TRY_LATER, text)
+            return ChangeReply(ChangeVerdict.TRY_LATER, text)
         except ChangeRefused as error:
-            return MembershipReply(MembershipVerdict.REFUSED, str(error))
+            return ChangeReply(ChangeVerdict.REFUSED, str(error))
         finally:
             self.changed.set()
-        return objection or MembershipReply(MembershipVerdict.DONE)
+        return objection or ChangeReply(ChangeVerdict.DONE)

@@ -13,7 +13,7 @@ start at or before the first one that the snapshot does not cover; founding a cl
 so a crash leaves either no cluster or a whole one.
 
 While the disk is full, a write does not return. So the replica gives no vote and acknowledges no
-entry, and the other members elect a leader. When there is space, the database is opened again, and
+entry, and the other voters elect a leader. When there is space, the database is opened again, and
 the same batch is written again: it puts and deletes by key, whatever is there of it already.
 """
 
@@ -56,11 +56,11 @@ BUSY_RETRIES_MAX: Final = 600
 BUSY_PAUSE_S: Final = 0.05
 
 REPLACE_ADVICE: Final = (
-    f"if the metadata cluster has other members, move the directory {DIRECTORY} away, start the "
+    f"if the metadata cluster has other voters, move the directory {DIRECTORY} away, start the "
     f"node, and add it with `restatectl metadata-server add-node`; otherwise {RESTORE_ADVICE}"
 )
 REJOIN_ADVICE: Final = (
-    "if the metadata cluster has other members, `restatectl metadata-server add-node` replaces the "
+    "if the metadata cluster has other voters, `restatectl metadata-server add-node` replaces the "
     f"directory and restores the vote; otherwise {RESTORE_ADVICE}"
 )
 EMPTY_ADVICE: Final = (
@@ -187,7 +187,7 @@ class RaftStorage:
     async def found(
         self, mark: StorageMark, snapshot: Snapshot, hard_state: HardState, entry: Entry
     ) -> None:
-        """Write the first member, its first entry and its commit, all durable together or not at
+        """Write the first voter, its first entry and its commit, all durable together or not at
         all.
         """
 
@@ -200,7 +200,7 @@ class RaftStorage:
         await self._write(fill)
 
     async def recover(self, recovery: GroupRecovery) -> None:
-        """Write the entries that make this storage the only member, all durable together or not at
+        """Write the entries that make this storage the only voter, all durable together or not at
         all.
         """
 

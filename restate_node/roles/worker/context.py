@@ -99,7 +99,7 @@ class WorkerContext:
     neighbours: Neighbours | None = None
     """None: this worker trims no logs."""
     cluster_format: ClusterFormat = ALL_FEATURES
-    """The highest format that all members understand, as `protocol.cluster_format` decides."""
+    """The highest format that all nodes understand, as `protocol.cluster_format` decides."""
     record_limit: RecordLimit = field(default_factory=RecordLimit)
     state_cache_bytes: int = STATE_CACHE_BYTES_MAX
     """For the small state and the inboxes of all partitions."""

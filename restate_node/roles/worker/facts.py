@@ -21,7 +21,7 @@ from restate_node.roles.worker.leader.waiting_work import FACTS_MAX, WaitingWork
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.types.diagnosis.facts import Failing, Progress, ReplicaFacts, WorkFacts
+from restate_node.types.diagnosis.facts import Failing, ReplicaFacts, ReplicaPosition, WorkFacts
 from restate_node.types.ids import PartitionId
 
 PROGRESS_SPAN_S: Final = 8.0
@@ -41,7 +41,7 @@ class WorkerFacts:
         self._context = context
         self._processors = processors
         self._why_untrimmed = why_untrimmed
-        self._progress: dict[PartitionId, Trend[Progress]] = {}
+        self._progress: dict[PartitionId, Trend[ReplicaPosition]] = {}
         self._backlog = Trend[int](BACKLOG_SPAN_S)
         self._last_work: WaitingWork | None = None
 

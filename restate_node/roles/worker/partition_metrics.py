@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from restate_node.protocol.lag import Lag
 from restate_node.protocol.partition.backlog_table import waiting_calls
-from restate_node.protocol.partition.invocation_groups import Group, Order, members
+from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
 from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -134,5 +134,5 @@ def _inboxed(store: PartitionStore) -> Iterator[tuple[str, int, int]]:
     by_last_change = Order(newest_first=False, by_creation=False)
     with suppress(StoreError):  # the processor reports it
         for service, groups in _groups(store, Stage.INBOXED, Stage.READY).items():
-            if first := next(members(store.summaries, groups, by_last_change), None):
+            if first := next(in_order(store.summaries, groups, by_last_change), None):
                 yield service, sum(group.size for group in groups), first.at_ms

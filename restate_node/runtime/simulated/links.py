@@ -89,7 +89,7 @@ class Links:
         self._cut_count += 1
         self._cuts.setdefault((source, target, lane), self._cut_count)
 
-    def mend(self, source: str, target: str, lane: Swimlane | None = None) -> None:
+    def uncut(self, source: str, target: str, lane: Swimlane | None = None) -> None:
         self._cuts.pop((source, target, lane), None)
 
     def heal(self) -> None:

@@ -128,14 +128,14 @@ class SimNetwork:
             self.links.cut(target, source, lane)
         self._cuts_changed(f"cut {source} {'<->' if both_ways else '->'} {target} {lane!r}")
 
-    def mend(
+    def uncut(
         self, source: str, target: str, lane: Swimlane | None = None, *, both_ways: bool = True
     ) -> None:
         """Undo `cut` with the same arguments."""
-        self.links.mend(source, target, lane)
+        self.links.uncut(source, target, lane)
         if both_ways:
-            self.links.mend(target, source, lane)
-        self.context.trace(f"mend {source} {'<->' if both_ways else '->'} {target} {lane!r}")
+            self.links.uncut(target, source, lane)
+        self.context.trace(f"uncut {source} {'<->' if both_ways else '->'} {target} {lane!r}")
 
     def partition(self, groups: Sequence[Sequence[str]]) -> None:
         """Hosts of different groups do not reach each other; earlier cuts stay."""

@@ -1,6 +1,6 @@
 """Bytes to bytes in key order: a dict for values, a sorted list for keys.
 
-A tree would be faster for millions of rows; a simulation has thousands, mostly appended, and
+A tree would be faster for millions of rows; a simulation has thousands, usually appended, and
 inserting into a list is one memory move. Every change returns what it replaced, so that a crash
 can take it back.
 """

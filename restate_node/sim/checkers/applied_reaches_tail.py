@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import Healed, History, Observed, Progress
+from restate_node.sim.history.events import Healed, History, Observed, ReplicaProgress
 
 CAUGHT_UP_SECONDS_MAX = 20.0
 
@@ -18,9 +18,9 @@ def find(history: History) -> Iterator[str]:
     if healed is None or observed is None or observed.at < healed.at + CAUGHT_UP_SECONDS_MAX:
         return
     deadline = healed.at + CAUGHT_UP_SECONDS_MAX
-    newest: dict[tuple[int, str], Progress] = {}
+    newest: dict[tuple[int, str], ReplicaProgress] = {}
     reached: set[tuple[int, str]] = set()
-    for progress in history.of(Progress):
+    for progress in history.of(ReplicaProgress):
         if not healed.at <= progress.at <= deadline:
             continue
         replica = (progress.partition, progress.node)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import Healed, History, Observed, Progress
+from restate_node.sim.history.events import Healed, History, Observed, ReplicaProgress
 
 LEADER_SECONDS_MAX = 10.0
 
@@ -16,10 +16,10 @@ def find(history: History) -> Iterator[str]:
     if healed is None or observed is None or observed.at < healed.at + LEADER_SECONDS_MAX:
         return
     deadline = healed.at + LEADER_SECONDS_MAX
-    partitions = {progress.partition for progress in history.of(Progress)}
+    partitions = {progress.partition for progress in history.of(ReplicaProgress)}
     led = {
         progress.partition
-        for progress in history.of(Progress)
+        for progress in history.of(ReplicaProgress)
         if progress.is_leader and healed.at <= progress.at <= deadline
     }
     for partition in sorted(partitions - led):

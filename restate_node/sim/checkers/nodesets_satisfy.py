@@ -37,7 +37,7 @@ def _judge(log: LogSeen, seen: ClusterSeen, writable: set[int]) -> Iterator[str]
         yield f"{where}: {log.copies} copies need more nodes than {list(log.nodeset)}"
     if others := sorted(set(log.nodeset) - writable):
         states = {node.id: node.storage for node in seen.nodes}
-        shown = ", ".join(f"N{node} is {states.get(node, 'not a member')}" for node in others)
+        shown = ", ".join(f"N{node} is {states.get(node, 'not in the cluster')}" for node in others)
         yield f"{where}: {shown}"
 
 

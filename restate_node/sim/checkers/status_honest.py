@@ -14,7 +14,7 @@ from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.cluster import StatusSaid
-from restate_node.sim.history.events import EpochBegan, History, PatchAcknowledged, Progress
+from restate_node.sim.history.events import EpochBegan, History, PatchAcknowledged, ReplicaProgress
 
 STALE_SECONDS = 6.0
 FRESH_SECONDS = 0.5
@@ -25,7 +25,7 @@ frozen.
 
 
 def find(history: History) -> Iterator[str]:
-    progress = list(history.of(Progress))
+    progress = list(history.of(ReplicaProgress))
     acknowledged = list(history.of(PatchAcknowledged))
     begun = list(history.of(EpochBegan))
     times = [seen.at for seen in progress]
@@ -41,7 +41,10 @@ def find(history: History) -> Iterator[str]:
 
 
 def _unled(
-    said: StatusSaid, all_of_it: list[Progress], recent: list[Progress], begun: list[EpochBegan]
+    said: StatusSaid,
+    all_of_it: list[ReplicaProgress],
+    recent: list[ReplicaProgress],
+    begun: list[EpochBegan],
 ) -> Iterator[str]:
     """A leader may exist between two observations. Then only its epoch shows it."""
     partitions = {seen.partition for seen in all_of_it}
@@ -59,8 +62,8 @@ def _unled(
 def _behind(
     said: StatusSaid,
     acknowledged: list[PatchAcknowledged],
-    recent: list[Progress],
-    later: list[Progress],
+    recent: list[ReplicaProgress],
+    later: list[ReplicaProgress],
 ) -> Iterator[str]:
     """A replica without `later` observations, or with a gap between them, had been removed: the
     partition had moved away from it.

@@ -55,7 +55,7 @@ CHECKERS: Final = (outage_ends.CHECKER, nodesets_satisfy.CHECKER, redundancy_ret
 
 
 @dataclass(slots=True)
-class Outcome:
+class TrialResult:
     """The result of a trial. Each list has a line for each mistake."""
 
     seed: int
@@ -68,7 +68,7 @@ class Outcome:
 
 class _Trial:
     def __init__(self, loop: SimLoop, seed: int, cause: Cause, sink: Sink | None) -> None:
-        self.outcome = Outcome(seed, cause.name)
+        self.outcome = TrialResult(seed, cause.name)
         self._loop, self._cause = loop, cause
         self._rng = rng = loop.streams.stream("trial")
         self._stage = Stage(load=LOAD)
@@ -176,7 +176,7 @@ async def _write(life: NodeLife) -> None:
                 life.record(PatchAcknowledged, partition.id, done.lsn)
 
 
-def run_trial(seed: int, sink: Sink | None = None) -> Outcome:
+def run_trial(seed: int, sink: Sink | None = None) -> TrialResult:
     """The seeds take the causes in turn."""
     cause = CAUSES[seed % len(CAUSES)]
     return run_to_end(lambda loop: _Trial(loop, seed, cause, sink), seed).outcome

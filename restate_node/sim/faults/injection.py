@@ -194,7 +194,7 @@ async def _isolate(fault: Isolation, world: World) -> None:
         world.network.cut(source, target, fault.lane, both_ways=False)
     await asyncio.sleep(fault.seconds)
     for source, target in pairs:
-        world.network.mend(source, target, fault.lane, both_ways=False)
+        world.network.uncut(source, target, fault.lane, both_ways=False)
 
 
 async def _degrade(fault: BadLink, network: SimNetwork) -> None:

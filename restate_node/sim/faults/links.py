@@ -56,4 +56,4 @@ def _sometimes(rng: Random, hosts: Sequence[str], at: float, seconds: float) -> 
 async def cut_link(fault: CutLink, network: SimNetwork) -> None:
     network.cut(*fault.hosts, both_ways=fault.both_ways)
     await asyncio.sleep(fault.seconds)
-    network.mend(*fault.hosts, both_ways=fault.both_ways)
+    network.uncut(*fault.hosts, both_ways=fault.both_ways)

@@ -57,12 +57,12 @@ async def _all_learn_of_restart(world: World, host: str) -> bool:
 
 def _all_vote(world: World) -> bool:
     servers = [life.node.metadata_server for life in world.lives]
-    groups = [server.replica.members for server in servers if server and server.replica]
-    return [len(members) for members in groups] == [len(world.hosts)] * len(world.hosts)
+    groups = [server.replica.voters for server in servers if server and server.replica]
+    return [len(voters) for voters in groups] == [len(world.hosts)] * len(world.hosts)
 
 
 def _knows(life: NodeLife, restarted: NodeLife) -> bool:
     server, me = life.node.metadata_server, restarted.node.cache.me
     assert server is not None and me is not None, "`World.lives` has only nodes that are ready"
-    member = server.stored_nodes().node(me.id)
-    return member is not None and member.stores_generation == me.generation
+    voter = server.stored_nodes().node(me.id)
+    return voter is not None and voter.stores_generation == me.generation

@@ -52,7 +52,7 @@ class StatusSaid(Event, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class NodeSeen:
-    """A member, by the metadata; `is_there` by the world."""
+    """A node, by the metadata; `is_there` by the world."""
 
     id: int
     name: str
@@ -94,7 +94,7 @@ class PartitionSeen:
 
 class ClusterSeen(Event, frozen=True):
     """The cluster at one moment; the configuration demands `copies` of logs, and `replicas` of
-    partitions. `voters` are the members of the metadata store."""
+    partitions. `voters` are those of the metadata store."""
 
     nodes: tuple[NodeSeen, ...]
     logs: tuple[LogSeen, ...]

@@ -304,7 +304,7 @@ class CommandApplied(PartitionEvent, frozen=True):
         return self._line("apply", self.command)
 
 
-class Progress(Event, frozen=True):
+class ReplicaProgress(Event, frozen=True):
     """How far a replica has got, against the tail of its log."""
 
     node: str

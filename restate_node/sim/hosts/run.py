@@ -51,7 +51,7 @@ class Outcome:
     transfers: int
 
 
-class _Run(StagedRun):
+class _HostsRun(StagedRun):
     """A machine of the world is a member here: `a`, `a2` and `a3` share the host `a`."""
 
     progress_code = "W3"
@@ -179,5 +179,5 @@ class _Run(StagedRun):
 
 def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
     """A whole run."""
-    run = run_to_end(lambda loop: _Run(loop, sink), seed, bug)
+    run = run_to_end(lambda loop: _HostsRun(loop, sink), seed, bug)
     return Outcome(run.first_findings(), run.member_count, len(run.bank.transfers))

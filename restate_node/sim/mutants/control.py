@@ -74,7 +74,7 @@ def leaders_swing(
 @mutant(ClusterView, "workers")
 def drained_worker_is_eligible(inner: Original, view: ClusterView) -> tuple[Node, ...]:
     """A worker that drains keeps its partitions, and gets new ones (C3)."""
-    drained = (node for node in view.nodes.members() if node.worker_state is WorkerState.DRAINING)
+    drained = (node for node in view.nodes.all_nodes() if node.worker_state is WorkerState.DRAINING)
     return (*inner(view), *drained)
 
 

@@ -28,7 +28,7 @@ from restate_node.runtime.simulated.substitution import Original, replaced
 from restate_node.sim.mutant import Mutant, mutant
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
-from restate_node.types.raft import Index, Members
+from restate_node.types.raft import Index, Voters
 
 LATE_SYNC_SECONDS: Final = 0.3
 
@@ -125,7 +125,7 @@ def seal_without_f_majority(
     """The answer of one log server counts as that of an f-majority: the sequencer's appends
     continue above the tail that was found (L2, L3, L4).
     """
-    answered = checker.members.intersection(nodes)
+    answered = checker.effective.intersection(nodes)
     return FMajority.SUCCESS if answered else inner(checker, nodes)
 
 
@@ -134,18 +134,18 @@ def release_below_quorum(_: Original, checker: NodesetChecker, nodes: Iterable[i
     """One copy counts as a write quorum: the record is acknowledged, and a seal without that log
     server never sees it (L1, L2, L3).
     """
-    return bool(checker.members.intersection(nodes))
+    return bool(checker.effective.intersection(nodes))
 
 
 @mutant(raft_leader, "majority_value")
-def raft_commits_alone(_: Original, members: Members, reached: Callable[[int], int]) -> int:
+def raft_commits_alone(_: Original, voters: Voters, reached: Callable[[int], int]) -> int:
     """A metadata leader commits what it has on its own disk (M3, M4, M5)."""
-    return max(map(reached, members.created_at_millis), default=0)
+    return max(map(reached, voters.created_at_millis), default=0)
 
 
 @mutant(ReadQueue, "ask")
 def read_without_round(inner: Original, queue: ReadQueue, commit: Index) -> None:
     """A metadata leader answers reads without asking whether it still leads (M5)."""
-    # Every round has number 0, which all members have answered before.
+    # Every round has number 0, which all voters have answered before.
     queue.number = -1
     inner(queue, commit)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restate_node.protocol.partition.commands import schedules
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.schedules.timetable import Step, Timetable
+from restate_node.protocol.schedules.timetable import NextMoments, Timetable
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.schedules import Moment, Resume, ScheduleRecord, Update
@@ -13,9 +13,9 @@ from restate_node.types.execution.schedules import Moment, Resume, ScheduleRecor
 @mutant(Timetable, "step")
 def schedule_continues_from_now(
     inner: Original, timetable: Timetable, moment: Moment, now_ms: int
-) -> Step:
+) -> NextMoments:
     """A leader computes the next moment from its clock: moments without a leader are lost (T1)."""
-    return Step(inner(timetable, moment, now_ms).run_ms, timetable.after(now_ms))
+    return NextMoments(inner(timetable, moment, now_ms).run_ms, timetable.after(now_ms))
 
 
 @mutant(schedules, "_resume")

@@ -68,12 +68,12 @@ async def skip_trim_gap(_: Original, replay: Any) -> None:
 def data_loss_node_authoritative(
     inner: Original, checker: NodesetChecker, nodes: Iterable[PlainNodeId]
 ) -> FMajority:
-    """A member of a nodeset in state data-loss counts for an f-majority as if it had said that
+    """A node of a nodeset in state data-loss counts for an f-majority as if it had said that
     it has nothing: the tail is found below what was acknowledged (L1, L2, L3).
     """
     lost: frozenset[PlainNodeId] = checker._lost  # pyright: ignore[reportPrivateUsage]
-    answered = checker.members.intersection(nodes) | lost
-    needed = max(1, len(checker.members) - checker.replication.copies + 1)
+    answered = checker.effective.intersection(nodes) | lost
+    needed = max(1, len(checker.effective) - checker.replication.copies + 1)
     return FMajority.SUCCESS if len(answered) >= needed else inner(checker, nodes)
 
 

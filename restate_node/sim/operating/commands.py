@@ -135,7 +135,7 @@ def configuration_text(configuration: ClusterConfiguration) -> str:
 async def set_storage_state(desk: Desk) -> str:
     """Set a log server to read-only and back, or force `data-loss` although it lost nothing."""
     nodes = await read_nodes(desk.console)
-    node = desk.console.rng.choice(nodes.members())
+    node = desk.console.rng.choice(nodes.all_nodes())
     state = desk.console.rng.choice([StorageState.READ_ONLY, StorageState.READ_WRITE])
     may_declare = desk.losses is Losses.NONE and desk.declared_lost in (None, node.name)
     if may_declare and desk.chance(0.2):
@@ -166,7 +166,7 @@ async def _declare_lost(desk: Desk, node: Node) -> str:
 async def set_worker_state(desk: Desk) -> str:
     """Set a worker to draining and back."""
     nodes = await read_nodes(desk.console)
-    node = desk.console.rng.choice(nodes.members())
+    node = desk.console.rng.choice(nodes.all_nodes())
     state = desk.console.rng.choice([WorkerState.DRAINING, WorkerState.ACTIVE])
     await change_worker_state(desk.console, node, state)
     return f"nodes set-worker-state {node.name} {state.value}"
@@ -182,9 +182,9 @@ async def change_worker_state(console: Console, node: Node, state: WorkerState) 
 
 
 async def remove_node(desk: Desk) -> str:
-    """The removal must be refused, because all these members hold data."""
+    """The removal must be refused, because all these nodes hold data."""
     nodes, logs = await read_nodes(desk.console), await read_logs(desk.console)
-    node = desk.console.rng.choice(nodes.members())
+    node = desk.console.rng.choice(nodes.all_nodes())
     reason = unsafe_removal(node, logs)
     if reason is None:
         desk.found(f"nodes remove {node.name} would be allowed, although the cluster needs it")
@@ -218,13 +218,13 @@ async def reconfigure(desk: Desk) -> str:
     log = await _some_log(desk)
     extension = ctrl.ChainExtension(provider="replicated")
     if desk.chance(0.5):
-        members = (await read_nodes(console)).members()
-        chosen = rng.sample(members, rng.randint(2, len(members)))
+        nodes = (await read_nodes(console)).all_nodes()
+        chosen = rng.sample(nodes, rng.randint(2, len(nodes)))
         for node in chosen:
             extension.nodeset.add(id=node.id)
         extension.replication.replication_property = "2"
         if desk.chance(0.5):
-            extension.sequencer.id = rng.choice(members).id
+            extension.sequencer.id = rng.choice(nodes).id
     if desk.chance(0.1):
         extension.segment_index = rng.randrange(3)
     request = ctrl.SealAndExtendChainRequest(log_id=log, extension=extension)

@@ -99,7 +99,7 @@ class Operator:
         wanted.bifrost_provider.replication_property.replication_property = copies
         wanted.bifrost_provider.target_nodeset_size = 0
         wanted.partition_replication.replication_property = copies
-        for node in (await read_nodes(console)).members():
+        for node in (await read_nodes(console)).all_nodes():
             if not self._world.machines[node.name].has_lost_store:
                 await edit_node(console, node, _as_it_was)
         await write_configuration(console, wanted, force=True)
@@ -121,7 +121,7 @@ class Operator:
         return f"the log server of {node.name} stays {state.value}"
 
     async def _some_node(self) -> Node:
-        return self._rng.choice((await read_nodes(self._desk.console)).members())
+        return self._rng.choice((await read_nodes(self._desk.console)).all_nodes())
 
 
 def _as_it_was(node: Node) -> Node:

@@ -154,7 +154,7 @@ def _looks_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) 
 
 def _nodes(world: World, nodes: NodesConfiguration) -> Iterator[NodeSeen]:
     living = {life.node.options.node_name for life in world.lives}
-    for node in nodes.members():
+    for node in nodes.all_nodes():
         states = (node.storage_state.value, node.worker_state.value)
         yield NodeSeen(node.id, node.name, *states, node.name in living)
 
@@ -183,5 +183,5 @@ def _voters(world: World) -> tuple[int, ...]:
     servers = [life.node.metadata_server for life in world.lives]
     replicas = [server.replica for server in servers if server and server.replica]
     return tuple(
-        sorted({member for replica in replicas for member in replica.members.created_at_millis})
+        sorted({voter for replica in replicas for voter in replica.voters.created_at_millis})
     )

@@ -69,7 +69,7 @@ class Outcome:
     trace_hash: str
 
 
-class _Run(StagedRun):
+class _RestoringRun(StagedRun):
     summary: RestoreSummary | None = None
     transfers = 0
 
@@ -189,7 +189,7 @@ def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = No
     ]
     if seed % 3 == 0:
         bug = [*pieces, *bug]
-    run = run_to_end(lambda loop: _Run(loop, sink), seed, bug)
+    run = run_to_end(lambda loop: _RestoringRun(loop, sink), seed, bug)
     return Outcome(run.first_findings(), run.summary, run.transfers, run.loop.log.digest())
 
 

@@ -55,14 +55,14 @@ async def produce(shared: Topic, life: NodeLife, stage: Stage) -> None:
         topic = shared
         if life.rng.random() < ANONYMOUS_PROBABILITY:
             topic = Topic(f"stream {life.recorder.next_number()}", deduplicates=False)
-        call = _Call(topic, life)
+        call = _ProducerCall(topic, life)
         sending = asyncio.ensure_future(call.send(stage))
         await ingress(dict(_REQUEST), call.input.get, call.take_response)
         sending.cancel()
         await pause(life.rng, PAUSE_SECONDS)
 
 
-class _Call:
+class _ProducerCall:
     """The producer's side of one stream, in messages of ASGI."""
 
     def __init__(self, topic: Topic, life: NodeLife) -> None:

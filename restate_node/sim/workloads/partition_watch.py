@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.sim.history.events import Leading, Progress
+from restate_node.sim.history.events import Leading, ReplicaProgress
 from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import NodeLife
 from restate_node.types.messages.processors import ProcessorStatus, RunMode
@@ -39,4 +39,4 @@ def _record(life: NodeLife, status: ProcessorStatus) -> None:
         life.record(Leading, status.partition, status.observed_epoch)
     # A replica that does not know its tail has not caught up. The tail 0 tells the checkers so.
     applied, tail = status.applied_lsn or 0, status.target_tail_lsn or 0
-    life.record(Progress, status.partition, applied, tail, leads)
+    life.record(ReplicaProgress, status.partition, applied, tail, leads)

@@ -61,11 +61,11 @@ class StateWriter:
         """Write a key. After a failure, this client looks for another leader."""
         node = self._life.node
         partition = self._partition_of(key)
-        members = [member.id for member in node.cache.nodes.value.members()]
-        if partition is None or not members:
+        nodes = [entry.id for entry in node.cache.nodes.value.all_nodes()]
+        if partition is None or not nodes:
             return
         self._written += 1
-        target = self._leaders.get(partition.id) or self._life.rng.choice(members)
+        target = self._leaders.get(partition.id) or self._life.rng.choice(nodes)
         state = {ID: f"{self._life.name}/{self._written}".encode()}
         request = PatchState(partition.id, SERVICE, key, state)
         try:

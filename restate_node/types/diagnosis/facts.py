@@ -1,7 +1,7 @@
 """What nodes know about themselves, as one document. `protocol.diagnosis` judges it.
 
 Nodes send facts as msgpack, and `restatectl doctor` receives and stores them as JSON. Fields have
-names, so a release ignores those that it does not know: add fields with defaults, and no members of
+names, so a release ignores those that it does not know: add fields with defaults, and no values of
 enums. Times are ages, so that a document reads the same later, and on a machine with another clock.
 
 Fields that contain users' text say so. `protocol.diagnosis.documents` removes them from bundles.
@@ -40,7 +40,7 @@ class Obstacle(StrEnum):
     OTHER = "other"
 
 
-class Progress(_Facts, frozen=True):
+class ReplicaPosition(_Facts, frozen=True):
     """The position of a replica at one time."""
 
     applied_lsn: int = 0
@@ -56,8 +56,8 @@ class ReplicaFacts(_Facts, frozen=True):
     partition: int
     is_leader: bool = False
     is_active: bool = False
-    progress: Progress = Progress()
-    earlier: Progress | None = None
+    progress: ReplicaPosition = ReplicaPosition()
+    earlier: ReplicaPosition | None = None
     """Its progress some seconds ago. None if it was not asked then."""
     obstacle: Obstacle | None = None
     problem: str | None = None
@@ -329,7 +329,7 @@ class NodeFacts(_Facts, frozen=True):
 
 
 class Silence(_Facts, frozen=True):
-    """A member that gave no facts."""
+    """A node that gave no facts."""
 
     name: str
     reason: str

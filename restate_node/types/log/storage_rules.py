@@ -2,7 +2,7 @@
 
     storage   provisioning ─▶ disabled        read-only ◀─▶ read-write
     worker    provisioning ─▶ any             active ◀─▶ draining          disabled ─▶ active
-    removal   a node without data: no log server in use, not a member of the metadata cluster
+    removal   a node without data: no log server in use, not a voter of the metadata cluster
 
 Setting the current state again is always allowed. Every other change can make records unreadable,
 or make a node write again what it has forgotten. It needs `--force`.
@@ -73,8 +73,8 @@ def unsafe_removal(node: Node, logs: Logs) -> str | None:
 
     Partitions are not checked here: see their epoch metadata.
     """
-    member = node.metadata_server_state is MetadataServerState.MEMBER
-    if member and node.has_role(Role.METADATA_SERVER):
+    voter = node.metadata_server_state is MetadataServerState.MEMBER
+    if voter and node.has_role(Role.METADATA_SERVER):
         return (
             f"{_name(node)} is a member of the metadata cluster: use `restatectl "
             f"metadata-server remove-node {node.id}` first"

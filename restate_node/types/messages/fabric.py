@@ -83,14 +83,14 @@ class Pong(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OpenRelay(msgspec.Struct, frozen=True, array_like=True):
-    """Asks the receiver to join this connection with a new one to a member's address."""
+    """Asks the receiver to join this connection with a new one to a node's address."""
 
     address: str
     lane: Swimlane
 
 
 class RelayOpened(msgspec.Struct, frozen=True, array_like=True):
-    """All further frames are those of the member. The next one is the caller's Hello to it."""
+    """All further frames are those of the node. The next one is the caller's Hello to it."""
 
 
 class Peer(msgspec.Struct, frozen=True):

@@ -27,7 +27,7 @@ class Standing(IntEnum):
     """An operator has asked it to found the cluster."""
     FOUNDING = 3
     """It is founding the cluster, and nothing stops it any more."""
-    MEMBER = 4
+    JOINED = 4
     """It belongs to a cluster, or its data does."""
 
 
@@ -41,7 +41,7 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True):
     """The advertised address."""
     standing: Standing
     servers: tuple[str, ...] = ()
-    """The addresses of the metadata servers, if the sender is a member."""
+    """The addresses of the metadata servers, if the sender has joined."""
     change: int = 0
     """Counts the changes of its standing, because an old answer may arrive after a newer question.
     """

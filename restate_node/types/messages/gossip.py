@@ -14,6 +14,7 @@ from enum import Enum, IntEnum
 import msgspec
 
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, PlainNodeId
+from restate_node.types.messages import Message
 
 
 class NodeLiveness(Enum):
@@ -35,11 +36,7 @@ class Phase(IntEnum):
     FAILING_OVER = 3
 
 
-class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """Base of all messages in this module. New fields are appended with a default."""
-
-
-class BrokenLink(_Message, frozen=True):
+class BrokenLink(Message, frozen=True):
     """`source` gets no answers of `target`, although both are alive."""
 
     source: PlainNodeId
@@ -48,7 +45,7 @@ class BrokenLink(_Message, frozen=True):
     """The node that relays the calls. None if no node reaches both."""
 
 
-class Beat(_Message, frozen=True):
+class Beat(Message, frozen=True):
     """The latest known beat of a node. Its process started at `instance_ts`, in Unix ms."""
 
     node: GenerationalNodeId
@@ -59,7 +56,7 @@ class Beat(_Message, frozen=True):
     """Those that begin at the node. They travel with its beat, so they reach the other end, too."""
 
 
-class Leadership(_Message, frozen=True):
+class Leadership(Message, frozen=True):
     """The leader of a partition since this epoch. A higher epoch replaces a lower one."""
 
     partition: PartitionId
@@ -69,7 +66,7 @@ class Leadership(_Message, frozen=True):
     """The node no longer leads. Within one epoch, this replaces the announcement."""
 
 
-class DiskReport(_Message, frozen=True):
+class DiskReport(Message, frozen=True):
     """How fast the disk of a node writes, and the node's verdict (`protocol.disk_health`)."""
 
     delay_ms: int = 0
@@ -83,7 +80,7 @@ class DiskVerdicts(msgspec.Struct, frozen=True):
     failing: frozenset[PlainNodeId] = frozenset()
 
 
-class Gossip(_Message, frozen=True):
+class Gossip(Message, frozen=True):
     """One-way message with the sender's knowledge, its own beat first. `leaderships` contains new
     ones or a part of all. `lonely` tells that the sender hears no other node and has stopped
     beating: the message then proves only one direction of the network.
@@ -100,7 +97,7 @@ class Gossip(_Message, frozen=True):
     """None from a node that is starting, and from release 0.3.0 and older."""
 
 
-class AskGossip(_Message, frozen=True):
+class AskGossip(Message, frozen=True):
     """Contains the sender's gossip and asks for the receiver's. A node gets its first view this
     way.
     """

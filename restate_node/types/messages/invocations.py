@@ -18,20 +18,15 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Any
 
-import msgspec
-
 from restate_node.types.execution.invocations import Invocation, Outcome, RawInvocationId
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference
 from restate_node.types.execution.targets import Target
 from restate_node.types.ids import PartitionId
+from restate_node.types.messages import Message
 
 
-class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """Base of all messages in this module."""
-
-
-class SubmitInvocation(_Message, frozen=True):
+class SubmitInvocation(Message, frozen=True):
     """Run an invocation. If one with this id exists already, the answer is about that one.
 
     With `wait` the answer comes when the invocation has ended, so it may take as long as the
@@ -43,7 +38,7 @@ class SubmitInvocation(_Message, frozen=True):
     wait: bool
 
 
-class SubmitPiece(_Message, frozen=True):
+class SubmitPiece(Message, frozen=True):
     """Keep the next piece of a large argument or signal for this invocation. The answer is
     `Proposed`. Since format 2 (`protocol.cluster_format`).
     """
@@ -53,7 +48,7 @@ class SubmitPiece(_Message, frozen=True):
     piece: Piece
 
 
-class ReadPiece(_Message, frozen=True):
+class ReadPiece(Message, frozen=True):
     """Return a piece of a large result. Since format 2."""
 
     partition: PartitionId
@@ -61,13 +56,13 @@ class ReadPiece(_Message, frozen=True):
     number: int
 
 
-class PieceRead(_Message, frozen=True):
+class PieceRead(Message, frozen=True):
     """The answer to ReadPiece."""
 
     content: bytes
 
 
-class Submitted(_Message, frozen=True):
+class Submitted(Message, frozen=True):
     """The invocation is in the log. `outcome` is present only if the caller asked to wait."""
 
     is_new: bool
@@ -80,7 +75,7 @@ class Submitted(_Message, frozen=True):
     """Present if the result in `outcome` is a reference. Since format 2."""
 
 
-class AttachInvocation(_Message, frozen=True):
+class AttachInvocation(Message, frozen=True):
     """Return the outcome of an invocation. With `wait` the answer comes when it has ended."""
 
     partition: PartitionId
@@ -104,7 +99,7 @@ class AttachStatus(IntEnum):
     ENDED = 2
 
 
-class Attached(_Message, frozen=True):
+class Attached(Message, frozen=True):
     """The outcome of an invocation, if it has ended."""
 
     status: AttachStatus
@@ -122,7 +117,7 @@ class Attached(_Message, frozen=True):
     """As in `Submitted`."""
 
 
-class NotifyInvocation(_Message, frozen=True):
+class NotifyInvocation(Message, frozen=True):
     """Send a signal to an invocation, as a SIGNAL_NOTIFICATION entry. The answer is `Proposed`,
     even if the invocation does not exist: it confirms the sending, not the delivery.
     """
@@ -132,7 +127,7 @@ class NotifyInvocation(_Message, frozen=True):
     signal: Entry
 
 
-class NotifyInPieces(_Message, frozen=True):
+class NotifyInPieces(Message, frozen=True):
     """Send a signal whose value was sent before with `SubmitPiece`. The answer is `Controlled`,
     with NOT_FOUND if the pieces are no longer kept. Since format 2.
     """
@@ -155,7 +150,7 @@ class Control(IntEnum):
     RESTART_AS_NEW = 6
 
 
-class ControlInvocation(_Message, frozen=True):
+class ControlInvocation(Message, frozen=True):
     """Control an invocation. The answer comes when the request was applied or refused.
 
     `deployment` is the one on which to resume or restart. If it is None, a resumed invocation stays
@@ -217,7 +212,7 @@ class ControlStatus(IntEnum):
     """Refused: the journal is no longer the one that was checked. Since format 4."""
 
 
-class Controlled(_Message, frozen=True):
+class Controlled(Message, frozen=True):
     """The answer to ControlInvocation."""
 
     status: ControlStatus
@@ -249,7 +244,7 @@ class Reading(IntEnum):
     """At least one of the invocations that have ended for each service, handler and key."""
 
 
-class ReadRows(_Message, frozen=True):
+class ReadRows(Message, frozen=True):
     """Read rows of one table of a partition. The rows have the state of some moment during the
     request.
 
@@ -294,7 +289,7 @@ class ReadRows(_Message, frozen=True):
         return times != (None, None, None)
 
 
-class Rows(_Message, frozen=True):
+class Rows(Message, frozen=True):
     """One page of rows, possibly empty. `after` is None on the last page. A row has one value per
     column: None, bool, int, str, bytes, or a list of these. Times are in milliseconds since 1970.
     `large_row_bytes` is the size of the next row if it exceeds the limit.
@@ -310,13 +305,13 @@ class Rows(_Message, frozen=True):
     large_row_bytes: int = 0
 
 
-class ReadBounds(_Message, frozen=True):
+class ReadBounds(Message, frozen=True):
     """Ask a node where the rows of these reads begin. Each read is sorted by a time."""
 
     reads: tuple[ReadRows, ...]
 
 
-class Bounds(_Message, frozen=True):
+class Bounds(Message, frozen=True):
     """For each partition, an upper bound of its rows' times if the newest come first, else a lower
     bound. A partition is missing if the node does not lead it, or has no index of it.
     """

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-import msgspec
-
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
 from restate_node.types.log.offsets import LogletOffset
+from restate_node.types.messages import Message
 
 
 class Status(IntEnum):
@@ -45,11 +44,7 @@ class RecordStatus(IntEnum):
     EXISTS = 3
 
 
-class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """Base of all messages in this module."""
-
-
-class LogletHeader(_Message, frozen=True):
+class LogletHeader(Message, frozen=True):
     """The state of the loglet on one log server."""
 
     status: Status
@@ -58,7 +53,7 @@ class LogletHeader(_Message, frozen=True):
     sealed: bool
 
 
-class StoredRun(_Message, frozen=True, gc=False):
+class StoredRun(Message, frozen=True, gc=False):
     """`count` consecutive records from `first_offset`, joined as in `types.log.records`."""
 
     first_offset: LogletOffset
@@ -69,7 +64,7 @@ class StoredRun(_Message, frozen=True, gc=False):
 # ---------------------------------------------------------------- to a log server
 
 
-class Store(_Message, frozen=True):
+class Store(Message, frozen=True):
     """Store these records. The log server answers with a LogletHeader once they are durable."""
 
     loglet: LogletId
@@ -84,14 +79,14 @@ class Store(_Message, frozen=True):
     """Sent by a repair: accepted on a sealed loglet and from any node."""
 
 
-class Release(_Message, frozen=True):
+class Release(Message, frozen=True):
     """Announces a new global tail. One-way."""
 
     loglet: LogletId
     known_global_tail: LogletOffset
 
 
-class Seal(_Message, frozen=True):
+class Seal(Message, frozen=True):
     """Accept no more records of this sequencer. The log server answers with a LogletHeader once
     that is durable.
     """
@@ -100,17 +95,17 @@ class Seal(_Message, frozen=True):
     sequencer: GenerationalNodeId
 
 
-class GetLogletInfo(_Message, frozen=True):
+class GetLogletInfo(Message, frozen=True):
     loglet: LogletId
 
 
-class LogletInfo(_Message, frozen=True):
+class LogletInfo(Message, frozen=True):
     header: LogletHeader
     trim_point: LogletOffset
     """Highest trimmed offset, 0 when nothing was trimmed."""
 
 
-class GetRecords(_Message, frozen=True):
+class GetRecords(Message, frozen=True):
     """Read `[from_offset, to_offset)` up to the byte limit, but at least one record."""
 
     loglet: LogletId
@@ -121,7 +116,7 @@ class GetRecords(_Message, frozen=True):
     """Read records that are not known to be committed, too."""
 
 
-class Records(_Message, frozen=True):
+class Records(Message, frozen=True):
     """Runs in order. An offset between two runs is not stored here."""
 
     header: LogletHeader
@@ -131,7 +126,7 @@ class Records(_Message, frozen=True):
     runs: list[StoredRun]
 
 
-class TrimLoglet(_Message, frozen=True):
+class TrimLoglet(Message, frozen=True):
     """Delete everything up to and including `trim_point`."""
 
     loglet: LogletId
@@ -139,12 +134,12 @@ class TrimLoglet(_Message, frozen=True):
     known_global_tail: LogletOffset
 
 
-class Trimmed(_Message, frozen=True):
+class Trimmed(Message, frozen=True):
     header: LogletHeader
     trim_point: LogletOffset
 
 
-class WaitForTail(_Message, frozen=True):
+class WaitForTail(Message, frozen=True):
     """Answered with a LogletHeader when the tail has reached `offset` or the loglet is sealed."""
 
     loglet: LogletId
@@ -153,7 +148,7 @@ class WaitForTail(_Message, frozen=True):
     """Wait for the global tail (a reader), instead of the local or global one (find-tail)."""
 
 
-class GetDigest(_Message, frozen=True):
+class GetDigest(Message, frozen=True):
     """Asks which offsets of `[from_offset, to_offset]` (inclusive) the log server has."""
 
     loglet: LogletId
@@ -161,7 +156,7 @@ class GetDigest(_Message, frozen=True):
     to_offset: LogletOffset
 
 
-class DigestEntry(_Message, frozen=True):
+class DigestEntry(Message, frozen=True):
     """The offsets `[from_offset, to_offset]`, inclusive."""
 
     from_offset: LogletOffset
@@ -169,12 +164,12 @@ class DigestEntry(_Message, frozen=True):
     status: RecordStatus
 
 
-class Digest(_Message, frozen=True):
+class Digest(Message, frozen=True):
     header: LogletHeader
     entries: list[DigestEntry]
 
 
-class GetChecksums(_Message, frozen=True):
+class GetChecksums(Message, frozen=True):
     """Asks which offsets of `[from_offset, to_offset)` the log server has, with checksums."""
 
     loglet: LogletId
@@ -182,14 +177,14 @@ class GetChecksums(_Message, frozen=True):
     to_offset: LogletOffset
 
 
-class ChecksumRun(_Message, frozen=True):
+class ChecksumRun(Message, frozen=True):
     """Consecutive records. `sums` has eight bytes per record."""
 
     first_offset: LogletOffset
     sums: bytes
 
 
-class Checksums(_Message, frozen=True):
+class Checksums(Message, frozen=True):
     """Runs in order. An offset below `next_offset` that is in no run is not stored here."""
 
     header: LogletHeader
@@ -217,7 +212,7 @@ class AppendStatus(IntEnum):
     MALFORMED = 6
 
 
-class Append(_Message, frozen=True):
+class Append(Message, frozen=True):
     """Order and replicate these records. The sequencer answers when they are committed."""
 
     log: LogId
@@ -227,7 +222,7 @@ class Append(_Message, frozen=True):
     body: bytes
 
 
-class Appended(_Message, frozen=True):
+class Appended(Message, frozen=True):
     """`first_offset` is valid only with status OK."""
 
     status: AppendStatus
@@ -235,13 +230,13 @@ class Appended(_Message, frozen=True):
     known_global_tail: LogletOffset
 
 
-class GetSequencerState(_Message, frozen=True):
+class GetSequencerState(Message, frozen=True):
     log: LogId
     segment: SegmentIndex
     loglet: LogletId
 
 
-class SequencerState(_Message, frozen=True):
+class SequencerState(Message, frozen=True):
     """`status` is OK if this node sequences the loglet and it is open, otherwise SEALED or
     NOT_SEQUENCER.
     """

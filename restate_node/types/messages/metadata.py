@@ -1,8 +1,8 @@
 """The messages to metadata servers and between them.
 
     client  -- KvRequest ------------> any server   the leader answers, others name the leader
-    member  -- RaftEnvelope ---------> member       one-way; a large one as RaftFragments
-    member  -- GroupRecovered -------> a member of a group that was replaced
+    voter   -- RaftEnvelope ---------> voter        one-way; a large one as RaftFragments
+    voter  -- GroupRecovered -------> a voter of a group that was replaced
     standby -- JoinMetadataCluster --> the leader
     any node -- RemoveFromMetadataCluster, MetadataServerStatusRequest --> a server
 
@@ -71,12 +71,12 @@ class LeaderHint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NotLeading(msgspec.Struct, frozen=True, array_like=True, tag="not-leading"):
-    """The server is a member but not the leader. Nothing was executed."""
+    """The server is a voter but not the leader. Nothing was executed."""
 
     leader: LeaderHint | None
 
 
-class NotMember(msgspec.Struct, frozen=True, array_like=True, tag="not-member"):
+class NotVoter(msgspec.Struct, frozen=True, array_like=True, tag="not-member"):
     """The server is a standby: other servers store the metadata. Nothing was executed."""
 
     leader: LeaderHint | None
@@ -93,7 +93,7 @@ class TryAgain(msgspec.Struct, frozen=True, array_like=True, tag="again"):
     maybe_executed: bool
 
 
-Answer = ValueFound | VersionFound | Executed | NotLeading | NotMember | NotFounded | TryAgain
+Answer = ValueFound | VersionFound | Executed | NotLeading | NotVoter | NotFounded | TryAgain
 
 
 class KvReply(msgspec.Struct, frozen=True, array_like=True):
@@ -103,9 +103,9 @@ class KvReply(msgspec.Struct, frozen=True, array_like=True):
 
 
 NOT_PROVISIONED_TEXT = "Metadata store has not been provisioned yet"
-NOT_MEMBER_TEXT = "Not being part of the metadata store cluster."
+NOT_VOTER_TEXT = "Not being part of the metadata store cluster."
 
-# ---------------------------------------------------------------- members
+# ---------------------------------------------------------------- voters
 
 
 class RaftRoute(msgspec.Struct, frozen=True, array_like=True):
@@ -129,7 +129,7 @@ class RaftRoute(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GroupRecovered(msgspec.Struct, frozen=True, array_like=True):
-    """Tells the receiver that its group was recovered on other members and no longer exists."""
+    """Tells the receiver that its group was recovered on other voters and no longer exists."""
 
     recovered_at_millis: int
 
@@ -159,7 +159,7 @@ class FragmentTaken(msgspec.Struct, frozen=True, array_like=True):
 
 
 class JoinMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
-    """Asks to add the sender as a member, with the storage that it created at this time."""
+    """Asks to add the sender as a voter, with the storage that it created at this time."""
 
     node: PlainNodeId
     created_at_millis: int
@@ -173,18 +173,18 @@ class JoinMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RemoveFromMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
-    """Remove a member. If a storage id is given, only if the member still has that storage."""
+    """Remove a voter. If a storage id is given, only if the voter still has that storage."""
 
     node: PlainNodeId
     created_at_millis: int | None = None
 
 
-class MembershipVerdict(Enum):
-    """The result of a membership change."""
+class ChangeVerdict(Enum):
+    """The result of a change of voters."""
 
     DONE = "done"
-    ALREADY_MEMBER = "already-member"
-    NOT_A_MEMBER = "not-a-member"
+    ALREADY_VOTER = "already-member"
+    NOT_A_VOTER = "not-a-member"
     NOT_LEADER = "not-leader"
     """`leader` names the leader, if it is known."""
     FORBIDDEN = "forbidden"
@@ -194,10 +194,10 @@ class MembershipVerdict(Enum):
     TRY_LATER = "try-later"
 
 
-class MembershipReply(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a membership change. `reason` is for operators."""
+class ChangeReply(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to a change of voters. `reason` is for operators."""
 
-    verdict: MembershipVerdict
+    verdict: ChangeVerdict
     reason: str = ""
     leader: LeaderHint | None = None
 
@@ -221,8 +221,8 @@ class MetadataServerStatus(msgspec.Struct, frozen=True, array_like=True):
     phase: MetadataServerPhase
     storage: int = 0
     leader: PlainNodeId | None = None
-    members_version: Version = Version(0)
-    members: Mapping[PlainNodeId, int] = {}
+    voters_version: Version = Version(0)
+    voters: Mapping[PlainNodeId, int] = {}
     term: Term = Term(0)
     applied: Index = Index(0)
     committed: Index = Index(0)

@@ -6,14 +6,10 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
+from restate_node.types.messages import Message
 
 
-class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """Base of all messages in this module."""
-
-
-class ReadNodeRows(_Message, frozen=True):
+class ReadNodeRows(Message, frozen=True):
     """Read all rows of one of `cluster_tables.NODE_TABLES` on this node. A node that does not know
     the table answers NOT_READY.
     """
@@ -21,7 +17,7 @@ class ReadNodeRows(_Message, frozen=True):
     table: str
 
 
-class NodeRows(_Message, frozen=True):
+class NodeRows(Message, frozen=True):
     """One list per row, with the values in the order of the table's columns."""
 
     rows: list[list[Any]]

@@ -10,14 +10,9 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-import msgspec
-
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, LogId, PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
-
-
-class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """Base of all messages in this module."""
+from restate_node.types.messages import Message
 
 
 class RunMode(IntEnum):
@@ -44,7 +39,7 @@ class ReplayStatus(IntEnum):
     CATCHING_UP = 3
 
 
-class Transfer(_Message, frozen=True):
+class Transfer(Message, frozen=True):
     """A replica gets its store from that node. The log must keep the records above `applied`."""
 
     source: PlainNodeId
@@ -53,7 +48,7 @@ class Transfer(_Message, frozen=True):
     received_bytes: int = 0
 
 
-class ProcessorStatus(_Message, frozen=True):
+class ProcessorStatus(Message, frozen=True):
     """The status of one processor on its node. LSNs name records, except `target_tail_lsn`, which
     is the next free one.
     """
@@ -79,11 +74,11 @@ class ProcessorStatus(_Message, frozen=True):
     """The last comparison found that the replicas differ there. Since format 3."""
 
 
-class GetNodeState(_Message, frozen=True):
+class GetNodeState(Message, frozen=True):
     """Asks a node for its status and its partition processors."""
 
 
-class NodeState(_Message, frozen=True):
+class NodeState(Message, frozen=True):
     """The answer of any node. `processors` is empty if the node is not a worker."""
 
     node: GenerationalNodeId
@@ -97,7 +92,7 @@ class NodeState(_Message, frozen=True):
     """What is damaged in its log store, and what to do. Earlier releases ignore it."""
 
 
-class Assignment(_Message, frozen=True):
+class Assignment(Message, frozen=True):
     """What a worker needs to know of one partition: its epoch metadata and its target leader."""
 
     partition: PartitionId
@@ -106,7 +101,7 @@ class Assignment(_Message, frozen=True):
     target_leader: GenerationalNodeId | None
 
 
-class ControlProcessors(_Message, frozen=True):
+class ControlProcessors(Message, frozen=True):
     """Run these partitions, and stop those that no longer include this worker. Idempotent. The
     worker ignores older versions of the metadata.
     """
@@ -114,11 +109,11 @@ class ControlProcessors(_Message, frozen=True):
     assignments: list[Assignment]
 
 
-class ControlAccepted(_Message, frozen=True):
+class ControlAccepted(Message, frozen=True):
     """The worker has received the assignments."""
 
 
-class PatchState(_Message, frozen=True):
+class PatchState(Message, frozen=True):
     """Replace the state of a virtual object or workflow. The leader answers when the record is
     committed.
 
@@ -134,13 +129,13 @@ class PatchState(_Message, frozen=True):
     """Since format 2: an older leader would ignore it."""
 
 
-class Proposed(_Message, frozen=True):
+class Proposed(Message, frozen=True):
     """The record is in the log, at this LSN."""
 
     lsn: Lsn
 
 
-class CreateSnapshot(_Message, frozen=True):
+class CreateSnapshot(Message, frozen=True):
     """Publish a snapshot of a partition that includes `at_least`. Idempotent: a stored snapshot
     that is new enough suffices.
 
@@ -152,7 +147,7 @@ class CreateSnapshot(_Message, frozen=True):
     at_least: Lsn | None = None
 
 
-class SnapshotCreated(_Message, frozen=True):
+class SnapshotCreated(Message, frozen=True):
     """A snapshot in the repository. It includes all records up to `min_applied_lsn`."""
 
     snapshot_id: str

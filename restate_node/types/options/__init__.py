@@ -4,7 +4,7 @@
 `validation` the relations between options, which hold for every node that runs.
 
 Names, keys and defaults are those of Restate, so that its configuration files work; only the word
-order of a name follows our house style (`attempts_max` is written `max-attempts`). Units stand in
+order of a name follows our house style (`attempts_max` is written `max-attempts`). Units are in
 the names. A component gets only its own class. Values never change after the start, unless they are
 marked `reloaded`.
 

@@ -17,7 +17,7 @@ class MetadataClientOptions:
         tuple[str, ...],
         of_kind(
             Kind.URLS,
-            "Nodes to ask first; one member that answers is enough. A name may stand for several "
+            "Nodes to ask first; one that answers is enough. A name may stand for several "
             "nodes. Empty: this node's own advertised address.",
         ),
     ] = ()

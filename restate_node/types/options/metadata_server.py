@@ -12,7 +12,7 @@ from restate_node.types.options.settings import count, duration, flag
 class MetadataServerOptions:
     """The Raft group that holds cluster metadata."""
 
-    auto_join: Annotated[bool, flag("A new metadata server asks to become a member by itself.")] = (
+    auto_join: Annotated[bool, flag("A new metadata server asks to become a voter by itself.")] = (
         True
     )
     request_queue_length: Annotated[int, count("Requests that may wait.", minimum=1)] = 32

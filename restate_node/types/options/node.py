@@ -74,7 +74,7 @@ class NodeOptions:
         str, text("Permanent name of this node, unique in the cluster. Unset: the host's name.")
     ] = ""
     location: Annotated[
-        NodeLocation, of_kind(Kind.LOCATION, "Where the node stands: region or region.zone.")
+        NodeLocation, of_kind(Kind.LOCATION, "The location of the node: region or region.zone.")
     ] = _NOWHERE
     force_node_id: Annotated[
         int | None,

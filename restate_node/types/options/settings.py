@@ -149,7 +149,7 @@ def size(
 
 
 def choice(documentation: str, choices: type[Enum], key: str | None = None) -> Setting:
-    """One member of an enumeration, written as its value."""
+    """A choice among the values of an enumeration."""
     return Setting(kind=Kind.CHOICE, documentation=documentation, choices=choices, key=key)
 
 

@@ -64,7 +64,7 @@ async def raw_server(reply: bytes | None) -> AsyncIterator[str]:
 
 
 async def test_the_newest_nodes_configuration_wins_and_dead_addresses_do_no_harm() -> None:
-    """Goal: any list of addresses leads to the newest members. How: dead, old and new together."""
+    """Goal: any list of addresses leads to the newest nodes. How: dead, old and new together."""
     async with FakeNode(1) as old, FakeNode(2) as new:
         old.knows(members(3, old.address))
         new.knows(members(5, old.address, new.address))

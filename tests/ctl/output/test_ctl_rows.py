@@ -427,7 +427,7 @@ def test_log_servers_are_those_of_the_page() -> None:
 
 
 def test_metadata_servers_and_the_silent_ones() -> None:
-    """Goal: list Raft members and silent nodes. How: one answer, one new server, one failure."""
+    """Goal: list voters and silent nodes. How: one answer, one new server, one failure."""
     answer = metadata_server_svc_pb2.StatusResponse(
         status=common_pb2.MS_MEMBER,
         leader=1,
@@ -437,7 +437,7 @@ def test_metadata_servers_and_the_silent_ones() -> None:
     )
     standby = metadata_server_svc_pb2.StatusResponse(status=common_pb2.MS_STANDBY)
     failed = CallFailed("http://c/", "UNAVAILABLE", "unavailable: connection refused")
-    members = three_nodes().members()
+    members = three_nodes().all_nodes()
     report = metadata_server.servers_report(
         members, dict(zip([n.id for n in members], [answer, standby, failed], strict=True))
     )

@@ -208,7 +208,7 @@ def test_times_read_as_people_say_them(duration_s: int, text: str) -> None:
 
 
 def test_inner_options_win_and_environment_is_last() -> None:
-    """Goal: options may stand anywhere. How: merge levels, with and without variables."""
+    """Goal: options may come anywhere. How: merge levels, with and without variables."""
     outer = GivenOptions(address=("a",), json=True, connect_timeout=5)
     merged = outer.then(GivenOptions(address=("b",), yes=True))
     assert merged == GivenOptions(address=("b",), json=True, yes=True, connect_timeout=5)

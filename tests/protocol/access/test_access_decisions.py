@@ -59,7 +59,7 @@ def test_times_as_people_write_them(written: str) -> None:
     ],
 )
 def test_broken_files(text: str, said: str) -> None:
-    """Goal: a slip never widens a token. How: one slip in each file."""
+    """Goal: a mistake never widens a token. How: one mistake in each file."""
     with pytest.raises(ValueError, match=said):
         parse_tokens(text)
 

@@ -22,7 +22,7 @@ def life(number: int) -> GenerationalNodeId:
 def seen(
     alive: str, provisioning: str = "", workers: str = "", *, placed: bool = False
 ) -> ClusterView:
-    """Three members. The arguments list the live nodes and the provisioning servers and workers."""
+    """Three nodes. The arguments list the live nodes and the provisioning servers and workers."""
     nodes = {
         PlainNodeId(number): Node(
             f"node-{number}",

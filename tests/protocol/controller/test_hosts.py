@@ -67,7 +67,7 @@ def test_quorums_span_hosts_and_meet(hosts: str, replication: str) -> None:
     """
     wanted, nodes = ReplicationProperty.parse(replication), cluster(hosts)
     whole = NodesetChecker(nodes.nodes, nodes, wanted)
-    every = list(subsets(whole.members))
+    every = list(subsets(whole.effective))
     writes = [found for found in every if whole.write_quorum(found)]
     assert writes == [s for s in every if len({hosts[n - 1] for n in s}) >= wanted.copies]
     for answered in every:
@@ -93,7 +93,7 @@ def test_a_nodeset_has_one_member_of_each_host() -> None:
         assert chosen[0] == 2 and sorted(nodes.node(n).host for n in chosen) == list("abc")
     assert select_nodeset(0, ONE, cluster("aaa"), own=3).nodes == (3,)
     assert "3 log servers in read-write on 1 host" in select_nodeset(0, TWO, cluster("aaa")).reason
-    assert shortage(THREE, cluster("aab").members()) == "available=2 hosts but replication=3"
+    assert shortage(THREE, cluster("aab").all_nodes()) == "available=2 hosts but replication=3"
 
 
 @pytest.mark.parametrize("replication", [ONE, TWO, ReplicationProperty.parse("{zone: 2}"), None])
@@ -101,7 +101,7 @@ def test_replicas_are_on_different_hosts(replication: ReplicationProperty | None
     """Goal: also if they were not, and all members get work. Method: begin with all on one host."""
     nodes = cluster("aaabb")
     placed = EpochMetadata(Version(1)).set_initial_current(TWO, (1, 2), 1)
-    alive = frozenset(node.current_generation for node in nodes.members())
+    alive = frozenset(node.current_generation for node in nodes.all_nodes())
     table = PartitionTable.equal_ranges(12, replication)
     view = ClusterView(nodes, table, dict.fromkeys(table.partitions, placed), alive)
     sets = [one.replica_set for one in wanted_replica_sets(view).values()]

@@ -469,7 +469,7 @@ def moving(next_set: tuple[int, ...], statuses: dict[int, ProcessorReport]) -> C
     [
         (moving((2, 3), {1: LEADER, 3: BEHIND}), None),
         (moving((2, 3), {1: LEADER, 2: FOLLOWER, 3: FOLLOWER}), "[N2, N3] have caught up"),
-        # The member that stays does not make up for a new one that cannot start.
+        # The node that stays does not make up for a new one that cannot start.
         (moving((2, 3), {1: LEADER, 2: FOLLOWER, 3: BEHIND}), None),
         # The last report of a dead node does not count.
         (

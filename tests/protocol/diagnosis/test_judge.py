@@ -14,7 +14,7 @@ from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.protocol.diagnosis.documents import joined, without_users_text
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.types.diagnosis import facts as f
-from restate_node.types.diagnosis.facts import Blame, ClusterFacts, Obstacle, Progress
+from restate_node.types.diagnosis.facts import Blame, ClusterFacts, Obstacle, ReplicaPosition
 from restate_node.types.diagnosis.findings import Verdict
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.processors import Transfer
@@ -50,7 +50,7 @@ def sound() -> ClusterFacts:
         for n in ALL
     )
     segments = tuple(f.Copies(ALL, "{node: 2}", (n - 1,), n) for n in ALL)
-    at = Progress(9, 9)
+    at = ReplicaPosition(9, 9)
     nodes = tuple(
         f.NodeFacts(
             f"n{n}",
@@ -151,8 +151,8 @@ def new_node(restore: f.RestoreFacts) -> Change:
 
 N1_TAKES_OVER = replica(1, 2, is_leader=True)
 LOST = {"storage_state": StorageState.DATA_LOSS}
-BEHIND, WAITING = Progress(5, 5), Progress(9, 9, is_writing=True)
-STALLED_LEADER = replica(1, 0, progress=Progress(5, 9), earlier=Progress(5, 9))
+BEHIND, WAITING = ReplicaPosition(5, 5), ReplicaPosition(9, 9, is_writing=True)
+STALLED_LEADER = replica(1, 0, progress=ReplicaPosition(5, 9), earlier=ReplicaPosition(5, 9))
 HANGS = f.LogStoreFacts(syncing_ms=9000)
 TO_N3 = f.PeerFacts(broken_links=(f.Link(3, 1),))
 
@@ -231,8 +231,8 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([stuck(1, Obstacle.DAMAGE), stuck(2, Obstacle.DAMAGE)], "error replica-damaged", "backup"),
     ([stuck(1, Obstacle.RECORD), stuck(2, Obstacle.RECORD)], "error record-not-applied", "LSN 7"),
     ([replica(2, 0, progress=BEHIND, earlier=BEHIND)], "warning replica-stalled", "LSN 5"),
-    ([replica(2, 0, progress=BEHIND, earlier=Progress(4, 9))], "", ""),
-    ([replica(1, 0, progress=Progress(10, 10))], "", ""),
+    ([replica(2, 0, progress=BEHIND, earlier=ReplicaPosition(4, 9))], "", ""),
+    ([replica(1, 0, progress=ReplicaPosition(10, 10))], "", ""),
     (
         [replica(2, 0, is_active=False, transfer=Transfer(1, 5, 2 * GIB, GIB))],
         "warning replica-rebuilding, note one-more-failure",

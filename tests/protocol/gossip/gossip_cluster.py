@@ -38,7 +38,7 @@ class Process:
 
 
 class Cluster:
-    """Nodes 1..count, all members; `lose(source, target)` decides about each message."""
+    """Nodes 1..count, all nodes; `lose(source, target)` decides about each message."""
 
     def __init__(self, count: int, seed: int, options: GossipOptions | None = None) -> None:
         self.rng = random.Random(seed)
@@ -80,7 +80,7 @@ class Cluster:
     def publish_members(self) -> None:
         members = [life(node, generation) for node, generation in self.generations.items()]
         for node, process in self.processes.items():
-            effects = process.detector.members_changed(members, self.now_s(), self.unix_ms())
+            effects = process.detector.nodes_changed(members, self.now_s(), self.unix_ms())
             self.act(node, effects)
 
     def now_s(self) -> float:

@@ -48,9 +48,9 @@ def leadership(partition: int, epoch: int, node: int = 1) -> Leadership:
 
 
 def detector(*members: GenerationalNodeId) -> FailureDetector:
-    """Node 1 at time 0, ready, with those members."""
+    """Node 1 at time 0, ready, with those nodes."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
-    made.members_changed([life(1), *members], 0.0, UNIX_MS)
+    made.nodes_changed([life(1), *members], 0.0, UNIX_MS)
     made.enter(Phase.READY, 0.0, UNIX_MS)
     return made
 
@@ -155,7 +155,7 @@ def test_judges_only_after_a_few_gossips_or_long_loneliness() -> None:
 def test_single_node_is_alive_when_ready() -> None:
     """Goal: a node without peers waits for none and sends nothing. Method: walk the phases."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
-    made.members_changed([life(1)], 0.0, UNIX_MS)
+    made.nodes_changed([life(1)], 0.0, UNIX_MS)
     assert state(made, 1) is NodeLiveness.SUSPECT
     ready = made.enter(Phase.READY, 0.0, UNIX_MS)
     assert ready == [StatesChanged({PlainNodeId(1): NodeLiveness.ALIVE}, frozenset({life(1)}))]
@@ -168,7 +168,7 @@ def test_single_node_is_alive_when_ready() -> None:
 def test_new_members_are_asked_until_heard() -> None:
     """Goal: the first view does not depend on one message. Method: stay silent, then answer."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
-    effects = made.members_changed([life(1), life(2)], 0.0, UNIX_MS)
+    effects = made.nodes_changed([life(1), life(2)], 0.0, UNIX_MS)
     assert [e.peers for e in effects if isinstance(e, Ask)] == [[2]]
 
     def asks(first: int, last: int) -> int:
@@ -263,7 +263,7 @@ def test_full_disks_are_reported() -> None:
         detector(life(2)),
         FailureDetector(life(2), 7, GossipOptions(), random.Random(2), 0.0),
     )
-    second.members_changed([life(1), life(2)], 0.0, UNIX_MS)
+    second.nodes_changed([life(1), life(2)], 0.0, UNIX_MS)
     for now in (1.0, 3.0):
         second.own_disk(True, now)
         first.received(second.answer(now, UNIX_MS), now)
@@ -273,5 +273,5 @@ def test_full_disks_are_reported() -> None:
     assert not first.full_disks(5.0) and not second.full_disks(5.0)
     second.own_disk(True, 6.0)
     first.received(second.answer(6.0, UNIX_MS), 6.0)
-    first.members_changed([life(1)], 7.0, UNIX_MS)
+    first.nodes_changed([life(1)], 7.0, UNIX_MS)
     assert not first.full_disks(7.0)

@@ -366,7 +366,7 @@ def test_leaderships_converge(partitions: int, seed: int) -> None:
 
 
 def test_removed_member_is_forgotten_and_not_believed() -> None:
-    """Goal: a node that is not a member has no state, whatever it sends. Method: remove one."""
+    """Goal: a node outside the cluster has no state, whatever it sends. Method: remove one."""
     cluster = settled(3, 0)
     del cluster.generations[3]
     cluster.publish_members()

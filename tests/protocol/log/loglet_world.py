@@ -3,7 +3,7 @@
 Every message is a call that lies in the network until chance delivers, repeats or drops it. A log
 server has a disk and a queue of writes that are not synced; a crash empties the queue. In some
 worlds one server loses its disk: at first it is only silent, then the configuration says so, and
-when the loglet has ended without it somebody forces it back, empty. The world writes down what was
+when the loglet has ended without it, it is forced back, empty. The world writes down what was
 promised; the checks at the end know nothing of the code under test.
 """
 
@@ -197,7 +197,7 @@ class World:
         self.final_without: frozenset[PlainNodeId] = frozenset()
         self.settled = 0
         self.came_back = False
-        self.nodes = tuple(sorted(self.quorum.members))
+        self.nodes = tuple(sorted(self.quorum.effective))
         self.servers = {node: Server() for node in self.nodes}
         self.network: list[Call] = []
         self.faults = True

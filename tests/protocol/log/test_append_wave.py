@@ -54,7 +54,7 @@ TRANSCRIPTS: list[tuple[str, list[tuple[int, Status]], list[WaveEffect]]] = [
     ("the same node twice is one copy", [(1, OK), (1, OK)], []),
     ("one refusal leaves two to hope for", [(1, DISABLED)], []),
     ("two refusals end the wave early", [(1, DISABLED), (2, DROPPED)], [BACK_OFF]),
-    ("a copy does not mend two refusals", [(3, OK), (1, BOUNDS), (2, BOUNDS)], [BACK_OFF]),
+    ("a copy does not undo two refusals", [(3, OK), (1, BOUNDS), (2, BOUNDS)], [BACK_OFF]),
     ("one sealed node decides nothing", [(1, SEALED)], []),
     ("sealed by f-majority", [(1, SEALED), (2, SEALING)], [SealedByMajority()]),
     ("a copy does not stop a seal", [(3, OK), (1, SEALED), (2, SEALED)], [SealedByMajority()]),
@@ -194,7 +194,7 @@ def test_dead_nodes_are_left_out() -> None:
 
 
 def test_a_member_is_taken_away_meanwhile() -> None:
-    """Goal: a group does not wait without end for a living member that refuses. Method: 2 of 2;
+    """Goal: a group does not wait without end for a living node that refuses. Method: 2 of 2;
     N2 refuses wave by wave, then the configuration says that it has lost its data."""
     one = wave(2, 2)
     one.next_wave(0)

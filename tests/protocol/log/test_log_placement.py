@@ -137,7 +137,7 @@ def test_decisions(
     ],
 )
 def test_a_log_leaves_full_disks(states: str, full: str, nodeset: set[int] | None) -> None:
-    """Goal: it costs a seal, so it must help, and it happens once. Method: disks of members are
+    """Goal: it costs a seal, so it must help, and it happens once. Method: disks of nodes are
     full.
     """
     nodes, disks = cluster(states), [PlainNodeId(int(n)) for n in full]

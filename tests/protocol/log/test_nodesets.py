@@ -79,7 +79,7 @@ def test_only_read_write_log_servers_are_chosen() -> None:
 )
 def test_full_disks_are_avoided(full: tuple[int, ...], expected: set[int]) -> None:
     """Goal: new segments do not need a log server that confirms nothing, if the replication allows
-    it. Method: four log servers, of which the first three were members.
+    it. Method: four log servers, of which the first three were nodes.
     """
     nodes = cluster("", "", "", "")
     assert chosen(0, "2", nodes, own=1, previous=(1, 2, 3), full=full) == expected
@@ -101,7 +101,7 @@ def test_too_few_candidates() -> None:
 def test_own_node_first_then_previous_members() -> None:
     """Goal: preferences win over the hash.
 
-    Method: every log, with own node and previous members.
+    Method: every log, with own node and previous nodes.
     """
     nodes = cluster(*[""] * 9)
     previous = (PlainNodeId(7), PlainNodeId(8))
@@ -115,7 +115,7 @@ def test_own_node_first_then_previous_members() -> None:
 
 
 def test_logs_spread_over_the_cluster() -> None:
-    """Goal: no node carries far more than others. Method: count members over many logs."""
+    """Goal: no node carries far more than others. Method: count nodes over many logs."""
     nodes = cluster(*[""] * 8)
     load = Counter(node for log in range(400) for node in chosen(log, "2", nodes))
     assert set(load) == set(range(1, 9))
@@ -168,7 +168,7 @@ def test_writers_spread_their_logs_evenly(
 def test_zones_give_equal_shares(
     replication: str, locations: list[str], sizes: dict[int, int]
 ) -> None:
-    """Goal: losing any one zone hurts equally. Method: count members by zone."""
+    """Goal: losing any one zone hurts equally. Method: count nodes by zone."""
     nodes = cluster(*locations)
     members = chosen(3, replication, nodes)
     by_zone = Counter(locations[n - 1] for n in members)
@@ -197,7 +197,7 @@ def test_sound_and_stable(
 ) -> None:
     """Goal: the result holds a quorum and is kept.
 
-    Method: any cluster; choose, then choose again when the members are the most used.
+    Method: any cluster; choose, then choose again when the nodes are the most used.
     """
     nodes = cluster(*locations)
     parsed, log, me = ReplicationProperty.parse(replication), LogId(4), PlainNodeId(own)

@@ -140,8 +140,8 @@ def test_quorums_meet_where_it_can_be_trusted(zones: str, replication: str) -> N
         text = " ".join(f"{s}@{z}" for s, z in zip(states, zones.split(), strict=True))
         quorum = checker(text, replication)
         healthy = frozenset(n for n, s in enumerate(states, start=1) if s != "l")
-        writes = [s for s in subsets(quorum.members) if quorum.write_quorum(s)]
-        for answered in subsets(quorum.members):
+        writes = [s for s in subsets(quorum.effective) if quorum.write_quorum(s)]
+        for answered in subsets(quorum.effective):
             match quorum.f_majority(answered):
                 case FMajority.SUCCESS:
                     assert all(w & answered & healthy for w in writes), (text, answered)
@@ -154,19 +154,19 @@ def test_quorums_meet_where_it_can_be_trusted(zones: str, replication: str) -> N
 @pytest.mark.parametrize("replication", ["1", "2", "3", "{node: 2, zone: 2}"])
 @pytest.mark.parametrize("zones", ["a.1 a.1 a.2 a.2", "a.1 a.2 a.3 a.3"])
 def test_a_proof_meets_every_quorum_that_ever_was(zones: str, replication: str) -> None:
-    """Goal: acknowledged records are still found after members are lost, disabled or removed.
+    """Goal: acknowledged records are still found after nodes are lost, disabled or removed.
 
     Method: every assignment of states to four nodes. The write quorums date from when all nodes
     were healthy. A set is a proof exactly if it meets each quorum in a trusted node. The location
     of a removed node is unknown, so a proof may be missed, but none may be wrong.
     """
     whole = checker(" ".join(f"w@{zone}" for zone in zones.split()), replication)
-    writes = [found for found in subsets(whole.members) if whole.write_quorum(found)]
+    writes = [found for found in subsets(whole.effective) if whole.write_quorum(found)]
     for states in product("wldx", repeat=4):
         text = " ".join(f"{s}@{z}" for s, z in zip(states, zones.split(), strict=True))
         quorum = checker(text, replication)
         good = frozenset(n for n, s in enumerate(states, start=1) if s == "w")
-        for answered in subsets(whole.members):
+        for answered in subsets(whole.effective):
             meets = all(found & answered & good for found in writes)
             assert meets or not quorum.proves(answered), (text, answered)
             if "x" not in states or "zone" not in replication:
@@ -183,8 +183,8 @@ def test_f_majority_is_as_small_as_it_can_be(size: int, copies: int) -> None:
     if copies > size:
         return
     quorum = checker("w " * size, str(copies))
-    for answered in subsets(quorum.members):
-        may_hide = quorum.write_quorum(quorum.members - answered)
+    for answered in subsets(quorum.effective):
+        may_hide = quorum.write_quorum(quorum.effective - answered)
         assert quorum.f_majority(answered).passed is not may_hide
 
 
@@ -192,6 +192,6 @@ def test_members_by_use() -> None:
     """Goal: which nodes get writes, and which reads. Method: a node per state, one unknown."""
     nodes = cluster("w r p g l d x")
     quorum = NodesetChecker([*nodes.nodes, PlainNodeId(9)], nodes, ReplicationProperty.of_nodes(2))
-    assert quorum.members == ids((1, 2, 3, 4, 5, 9))
+    assert quorum.effective == ids((1, 2, 3, 4, 5, 9))
     assert quorum.writable == ids((1, 2))
     assert quorum.readable == ids((1, 2, 3, 4, 5, 9))

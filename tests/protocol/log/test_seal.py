@@ -46,7 +46,7 @@ def test_impossible_names_the_nodes() -> None:
 
 
 def test_without_nodes_it_is_impossible_at_once() -> None:
-    """Goal: no endless wait. Method: a nodeset without effective members."""
+    """Goal: no endless wait. Method: a nodeset without effective nodes."""
     assert isinstance(SealTally(copies(3, 2), []).progress(), SealImpossible)
 
 

@@ -23,7 +23,7 @@ def upgraded(states: str, but: int = 0) -> NodesConfiguration:
     nodes = cluster(states)
     gone = [number for number, state in enumerate(states, start=1) if state == "g"]
     nodes = nodes.edited(gone, lambda node: replace(node, storage_state=StorageState.GONE))
-    new = [node.id for node in nodes.members() if node.id != but]
+    new = [node.id for node in nodes.all_nodes() if node.id != but]
     return nodes.edited(new, lambda node: replace(node, binary_version=binary_version_of("0.3.0")))
 
 
@@ -44,7 +44,7 @@ CASES = [
     ("no trim point without the dead one", "www", (3,), "123", 3, 1, ("12", "12")),
     ("read-only may come back", "rwww", (), "123", 2, 2, None),
     ("data loss is repaired in place", "lwww", (), "123", 2, 2, None),
-    ("a read-only member stays", "rww", (), "1", 1, 2, ("23", "123")),
+    ("a read-only node stays", "rww", (), "1", 1, 2, ("23", "123")),
     ("gone", "gwww", (), "123", 2, 2, ("234", "234")),
     ("removed", "xww", (), "123", 2, 2, ("23", "23")),
     ("too few living targets", "gww", (3,), "123", 2, 2, None),
@@ -89,7 +89,7 @@ def test_what_else_holds_a_segment() -> None:
 
 
 def test_an_open_segment_stays_while_it_cannot_be_sealed() -> None:
-    """Goal: a change of the replication does not stop a log. Method: one copy, a dead member."""
+    """Goal: a change of the replication does not stop a log. Method: one copy, a dead node."""
     logs = logs_of("13", 1, 2, ended=False)
     decision = judge_log(LOG, logs.chains[LOG], logs.configuration, cluster("www"), ME, dead=[3])
     assert decision == Keep("the segment cannot be sealed without [N3]")

@@ -171,7 +171,7 @@ def test_a_later_answer_replaces_the_former() -> None:
 
 
 def test_a_nodeset_that_was_never_written_is_empty() -> None:
-    """Goal: a new cluster starts. Method: all members are provisioning, no answer at all."""
+    """Goal: a new cluster starts. Method: all nodes are provisioning, no answer at all."""
     assert TailTally(copies(3, 2), all_provisioning=True).decide() == Open(at(1))
 
 

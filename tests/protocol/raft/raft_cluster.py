@@ -22,10 +22,10 @@ from restate_node.types.raft import (
     EntryKind,
     HardState,
     Index,
-    Members,
     RaftMessage,
     Snapshot,
     SnapshotMeta,
+    Voters,
 )
 
 
@@ -34,9 +34,9 @@ def storage_of(node: int) -> int:
     return node * 100
 
 
-def members_of(*nodes: int) -> Members:
-    """The first members of a cluster."""
-    return Members(Version(1), {PlainNodeId(node): storage_of(node) for node in nodes})
+def voters_of(*nodes: int) -> Voters:
+    """The first voters of a cluster."""
+    return Voters(Version(1), {PlainNodeId(node): storage_of(node) for node in nodes})
 
 
 @dataclass
@@ -77,11 +77,11 @@ class Disk:
 class Replica:
     """A core with its disk and state machine. `core` is None while the replica is down."""
 
-    def __init__(self, node: int, members: Members, options: RaftOptions, seed: int) -> None:
+    def __init__(self, node: int, voters: Voters, options: RaftOptions, seed: int) -> None:
         self.node = PlainNodeId(node)
         self.options = options
         self.rng = random.Random(seed * 1000 + node)
-        self.disk = Disk(snapshot=Snapshot(SnapshotMeta(members=members)))
+        self.disk = Disk(snapshot=Snapshot(SnapshotMeta(voters=voters)))
         self.core: RaftCore | None = None
         self.has_commands = True
         self.taken: Ready | None = None
@@ -159,7 +159,7 @@ class Cluster:
     def __init__(
         self,
         nodes: int,
-        members: Members,
+        voters: Voters,
         options: RaftOptions | None = None,
         seed: int = 0,
     ) -> None:
@@ -167,9 +167,7 @@ class Cluster:
         self.network: list[RaftMessage] = []
         self.isolated: set[int] = set()
         self.replicas = {
-            node: Replica(
-                node, members if PlainNodeId(node) in members else Members(), options, seed
-            )
+            node: Replica(node, voters if PlainNodeId(node) in voters else Voters(), options, seed)
             for node in range(1, nodes + 1)
         }
 

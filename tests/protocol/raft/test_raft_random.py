@@ -10,11 +10,11 @@ import pytest
 from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode_command
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import (
-    AddMember,
+    AddVoter,
     ProposalId,
     ReadQueued,
     ReadState,
-    RemoveMember,
+    RemoveVoter,
 )
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.metadata_kv import (
@@ -28,7 +28,7 @@ from restate_node.types.metadata_kv import (
     VersionedValue,
 )
 from restate_node.types.raft import Entry, EntryKind, Index, RaftRole, Term
-from tests.protocol.raft.raft_cluster import Cluster, Replica, members_of, storage_of
+from tests.protocol.raft.raft_cluster import Cluster, Replica, storage_of, voters_of
 
 KEY = "register"
 
@@ -56,7 +56,7 @@ class Chaos:
             in_flight_max=rng.choice((1, 4, 64)),
             apply_entries_max=rng.choice((1, 1024)),
         )
-        first = members_of(*range(1, (self.size if rng.random() < 0.5 else 3) + 1))
+        first = voters_of(*range(1, (self.size if rng.random() < 0.5 else 3) + 1))
         self.cluster = Cluster(self.size, first, options, seed)
         for replica in self.cluster.replicas.values():
             replica.on_applied = self.applied
@@ -125,9 +125,9 @@ class Chaos:
         node = PlainNodeId(self.rng.randint(1, self.size))
         match self.rng.randrange(3):
             case 0:
-                core.propose_members(AddMember(node, storage_of(node)))
-            case 1 if len(core.members) > 2:
-                core.propose_members(RemoveMember(node))
+                core.propose_voters(AddVoter(node, storage_of(node)))
+            case 1 if len(core.voters) > 2:
+                core.propose_voters(RemoveVoter(node))
             case _:
                 core.transfer_leadership(node)
 
@@ -243,7 +243,7 @@ class Chaos:
     # -- liveness
 
     def heal(self) -> None:
-        """Start all nodes and deliver all messages. Soon there is one leader, and its members
+        """Start all nodes and deliver all messages. Soon there is one leader, and its voters
         agree.
         """
         self.cluster.isolated = set()
@@ -273,7 +273,7 @@ class Chaos:
         if len(leaders) != 1:
             return False
         want = leaders[0].status()
-        heads = [core.status() for core in cores if core._state.me in want.members]
+        heads = [core.status() for core in cores if core._state.me in want.voters]
         return all(
             (head.term, head.leader, head.applied) == (want.term, want.leader, want.last_index)
             for head in heads
@@ -297,7 +297,7 @@ def run(seed: int, steps: int) -> Chaos:
 def test_safety_and_liveness_under_faults(block: int) -> None:
     """Goal: Raft's four safety properties, linearizable compare-and-swap and reads, and convergence
     once the faults end. Method: 30 seeds per block of loss, reordering, duplication, partitions,
-    crashes that lose unsynced batches, compaction, membership changes, leadership transfers."""
+    crashes that lose unsynced batches, compaction, change of voterss, leadership transfers."""
     decided = 0
     for seed in range(block * 30, block * 30 + 30):
         try:

@@ -21,7 +21,6 @@ from restate_node.types.raft import (
     HardState,
     Heartbeat,
     Index,
-    Members,
     PreVote,
     RaftMessage,
     Snapshot,
@@ -30,13 +29,14 @@ from restate_node.types.raft import (
     TimeoutNow,
     Vote,
     VoteReply,
-    decode_members,
-    encode_members,
+    Voters,
+    decode_voters,
+    encode_voters,
 )
 
 ME, PEER, OTHER, STRANGER = (PlainNodeId(node) for node in (1, 2, 3, 9))
-THREE = Members(Version(1), {ME: 100, PEER: 200, OTHER: 300})
-ALONE = Members(Version(1), {ME: 100})
+THREE = Voters(Version(1), {ME: 100, PEER: 200, OTHER: 300})
+ALONE = Voters(Version(1), {ME: 100})
 
 
 def entries(*terms: int) -> tuple[Entry, ...]:
@@ -49,7 +49,7 @@ def entries(*terms: int) -> tuple[Entry, ...]:
 
 def replica(
     *terms: int,
-    members: Members = THREE,
+    voters: Voters = THREE,
     voted_for: PlainNodeId | None = None,
     commit: int = 0,
     storage_id: int = 100,
@@ -57,7 +57,7 @@ def replica(
 ) -> RaftCore:
     """A replica of term 5 that restarts with entries of these terms."""
     hard_state = HardState(Term(5), voted_for, Index(commit))
-    snapshot = Snapshot(SnapshotMeta(members=members))
+    snapshot = Snapshot(SnapshotMeta(voters=voters))
     restored = RestoredState(hard_state, snapshot, entries(*terms))
     return RaftCore(ME, storage_id, options or RaftOptions(), random.Random(1), restored)
 
@@ -122,7 +122,7 @@ def test_commit_stops_where_the_logs_are_known_to_agree() -> None:
     ids=lambda value: type(value).__name__ if isinstance(value, msgspec.Struct) else str(value),
 )
 def test_trust(message: RaftMessage, is_heard: bool) -> None:
-    """Goal: messages from unknown or wrong nodes change nothing, but an unknown member can become
+    """Goal: messages from unknown or wrong nodes change nothing, but an unknown voter can become
     leader. Method: a table against a log that ends at 3/5; compare status and replies.
     """
     core = replica(1, 1, 5)
@@ -134,7 +134,7 @@ def test_trust(message: RaftMessage, is_heard: bool) -> None:
 
 @pytest.mark.parametrize(("storage_id", "campaigns"), [(100, True), (101, False)])
 def test_lost_storage_does_not_campaign(storage_id: int, campaigns: bool) -> None:
-    """Goal: a node with a replaced disk is no longer the same member. Method: let it time out."""
+    """Goal: a node with a replaced disk is no longer the same voter. Method: let it time out."""
     core = replica(storage_id=storage_id)
     for _ in range(20):
         core.tick()
@@ -153,7 +153,7 @@ def test_two_leaders_in_a_term_tell_a_story() -> None:
 
 def test_one_ready_at_a_time() -> None:
     """Goal: a driver that skips `advance` gets an error. How: take twice; advance a wrong one."""
-    core = replica(members=ALONE)
+    core = replica(voters=ALONE)
     ready = core.take_ready()
     assert ready is not None
     with pytest.raises(IllegalState, match="call advance first"):
@@ -183,7 +183,7 @@ def test_entries_replaced_while_being_persisted_are_persisted_again() -> None:
 def test_proposals_are_bounded() -> None:
     """Goal: a leader limits its uncommitted entries. Method: propose up to each limit."""
     options = RaftOptions(uncommitted_entries_max=3, proposal_bytes_max=4, reads_max=1)
-    core = replica(members=ALONE, options=options)
+    core = replica(voters=ALONE, options=options)
     assert isinstance(core.propose(b"12345"), ProposalRefused)
     assert [type(core.propose(b"1")) for _ in range(3)] == [ProposalId, ProposalId, Busy]
     core.read_index(b"a")
@@ -195,8 +195,8 @@ def test_proposals_are_bounded() -> None:
 def test_appends_are_bounded() -> None:
     """Goal: appends keep their limits of size and number. Method: many entries to one follower."""
     options = RaftOptions(append_entries_max=2, append_bytes_max=10, in_flight_max=2)
-    members = Members(Version(1), {ME: 100, PEER: 200})
-    core = replica(members=members, options=options)
+    voters = Voters(Version(1), {ME: 100, PEER: 200})
+    core = replica(voters=voters, options=options)
     core.campaign()
     core.receive(VoteReply(PEER, ME, Term(6), True))
     term = Term(core.status().term + 1)
@@ -243,7 +243,7 @@ def test_options_are_validated(field: str, value: int) -> None:
     ],
 )
 def test_tally(votes: dict[int, bool], expected: Tally) -> None:
-    """Goal: a majority of the members decides, strangers do not count. Method: a table of votes."""
+    """Goal: a majority of the voters decides, strangers do not count. Method: a table of votes."""
     assert tally(THREE, {PlainNodeId(node): vote for node, vote in votes.items()}) is expected
 
 
@@ -252,9 +252,9 @@ def test_tally(votes: dict[int, bool], expected: Tally) -> None:
     [([], 0), ([4], 4), ([4, 9], 4), ([1, 5, 9], 5), ([1, 2, 3, 4], 2), ([9, 9, 1, 2, 3], 3)],
 )
 def test_majority_value(reached: list[int], expected: int) -> None:
-    """Goal: the value that a majority has reached. Method: a table of one to five members."""
-    members = Members(Version(1), {PlainNodeId(node): 0 for node in range(len(reached))})
-    assert majority_value(members, lambda node: reached[node]) == expected
+    """Goal: the value that a majority has reached. Method: a table of one to five voters."""
+    voters = Voters(Version(1), {PlainNodeId(node): 0 for node in range(len(reached))})
+    assert majority_value(voters, lambda node: reached[node]) == expected
 
 
 def test_nouns_survive_the_wire() -> None:
@@ -266,7 +266,7 @@ def test_nouns_survive_the_wire() -> None:
         TimeoutNow(ME, PEER, Term(1)),
     ):
         assert decoder.decode(msgspec.msgpack.encode(message)) == message
-    assert decode_members(encode_members(THREE)) == THREE
+    assert decode_voters(encode_voters(THREE)) == THREE
 
 
 def test_an_election_begins_within_one_and_a_half_timeouts() -> None:
@@ -283,7 +283,7 @@ def test_unsent_replies_are_bounded() -> None:
     """Goal: a disk that hangs for days does not fill the memory. Method: heartbeats, and a driver
     that takes no `Ready`.
     """
-    restored = RestoredState(snapshot=Snapshot(SnapshotMeta(members=THREE)))
+    restored = RestoredState(snapshot=Snapshot(SnapshotMeta(voters=THREE)))
     core = RaftCore(ME, 100, RaftOptions(outbox_messages_max=3), random.Random(1), restored)
     for _ in range(10):
         core.receive(Heartbeat(PEER, ME, Term(1), Index(0), 0))

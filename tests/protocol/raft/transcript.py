@@ -14,7 +14,7 @@ Commands are the methods `do_*` of `Transcript`.
 from __future__ import annotations
 
 from restate_node.protocol.raft.options import RaftOptions
-from restate_node.protocol.raft.ready import AddMember, ReadState, Ready, RemoveMember
+from restate_node.protocol.raft.ready import AddVoter, ReadState, Ready, RemoveVoter
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.raft import (
     AppendEntries,
@@ -30,16 +30,16 @@ from restate_node.types.raft import (
     RaftHeader,
     Vote,
     VoteReply,
-    decode_members,
+    decode_voters,
 )
-from tests.protocol.raft.raft_cluster import Cluster, Replica, members_of, storage_of
+from tests.protocol.raft.raft_cluster import Cluster, Replica, storage_of, voters_of
 
 
 class Transcript:
     """One cluster and the commands that act on it."""
 
     def __init__(self) -> None:
-        self.cluster = Cluster(0, members_of())
+        self.cluster = Cluster(0, voters_of())
         self.printed: list[str] = []
 
     def run(self, line: str) -> list[str]:
@@ -56,12 +56,12 @@ class Transcript:
 
     # -- making clusters and time
 
-    def do_cluster(self, nodes: str, members: str = "", append_entries_max: str = "256") -> None:
-        """`cluster 4 1,2,3`: four nodes, of which three are the first members (default all)."""
+    def do_cluster(self, nodes: str, voters: str = "", append_entries_max: str = "256") -> None:
+        """`cluster 4 1,2,3`: four nodes, of which three are the first voters (default all)."""
         count = int(nodes)
-        first = [int(node) for node in members.split(",")] if members else range(1, count + 1)
+        first = [int(node) for node in voters.split(",")] if voters else range(1, count + 1)
         options = RaftOptions(append_entries_max=int(append_entries_max))
-        self.cluster = Cluster(count, members_of(*first), options)
+        self.cluster = Cluster(count, voters_of(*first), options)
         for replica in self.cluster.replicas.values():
             replica.has_commands = False
             replica.on_read = self.read_answered
@@ -95,12 +95,12 @@ class Transcript:
         self.printed.append(repr(self.core(node).propose(text.encode())))
 
     def do_add(self, node: str, added: str) -> None:
-        change = AddMember(PlainNodeId(int(added)), storage_of(int(added)))
-        self.printed.append(repr(self.core(node).propose_members(change)))
+        change = AddVoter(PlainNodeId(int(added)), storage_of(int(added)))
+        self.printed.append(repr(self.core(node).propose_voters(change)))
 
     def do_remove(self, node: str, removed: str, created_at: str = "") -> None:
-        change = RemoveMember(PlainNodeId(int(removed)), int(created_at) if created_at else None)
-        self.printed.append(repr(self.core(node).propose_members(change)))
+        change = RemoveVoter(PlainNodeId(int(removed)), int(created_at) if created_at else None)
+        self.printed.append(repr(self.core(node).propose_voters(change)))
 
     def do_read(self, node: str, context: str) -> None:
         self.printed.append(repr(self.core(node).read_index(context.encode())))
@@ -168,10 +168,10 @@ class Transcript:
         for name in [node] if node else map(str, self.cluster.replicas):
             status = self.core(name).status()
             leader = f"N{status.leader}" if status.leader else "none"
-            members = ",".join(map(str, status.members.created_at_millis))
+            voters = ",".join(map(str, status.voters.created_at_millis))
             self.printed.append(
                 f"N{name} {status.role.value} term={status.term} leader={leader} "
-                f"committed={status.committed} last={status.last_index} members={members}"
+                f"committed={status.committed} last={status.last_index} voters={voters}"
             )
 
     def do_log(self, node: str) -> None:
@@ -189,7 +189,7 @@ def describe_entry(entry: Entry) -> str:
         case EntryKind.EMPTY:
             text = "(empty)"
         case EntryKind.CONFIGURATION:
-            text = f"members={','.join(map(str, decode_members(entry.data).created_at_millis))}"
+            text = f"voters={','.join(map(str, decode_voters(entry.data).created_at_millis))}"
     return f"{entry.index}/{entry.term} {text}"
 
 

@@ -176,7 +176,7 @@ class World:
         self.clock = SimClock(self.loop)
 
     def start(self, node: int, generation: int = 1, roles: frozenset[Role] = ALL_ROLES) -> Host:
-        """Boot a node and make it a member, known to all."""
+        """Boot a node and let it join, known to all."""
         joined = member(node, generation, roles)
         incarnation = self.loop.boot(f"node-{node}")
         cache = MetadataCache("test")

@@ -232,7 +232,7 @@ class World:
         return answer.outcome.newly_provisioned
 
     async def found(self, hosts: tuple[str, ...]) -> None:
-        """A cluster of these hosts, all of them members."""
+        """A cluster of these hosts, all of them voters."""
         first = await self.boot(hosts[0])
         assert await self.provision(first)
         await self.join(hosts[0])
@@ -255,7 +255,7 @@ class World:
         return max(leaders, key=lambda one: one.server.status().term) if leaders else None
 
     def is_settled_member(self, host: str) -> bool:
-        """A member, and the leader has written that down."""
+        """A voter, and the leader has written that down."""
         machine = self.machines[host]
         leader = self.leader()
         if machine.phase is not MetadataServerPhase.MEMBER or leader is None:

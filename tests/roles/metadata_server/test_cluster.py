@@ -7,14 +7,14 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
-from restate_node.roles.metadata_server.keeper import MembershipKeeper
+from restate_node.roles.metadata_server.keeper import VoteKeeper
 from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import Version
 from restate_node.types.messages.metadata import (
-    MembershipVerdict,
+    ChangeVerdict,
     MetadataServerPhase,
     RemoveFromMetadataCluster,
 )
@@ -30,7 +30,7 @@ HOSTS = ("n1", "n2", "n3")
 
 
 def test_provision_and_join_make_three_members() -> None:
-    """Goal: the way from nothing to three members. Method: found on one, let two join; the group,
+    """Goal: the way from nothing to three voters. Method: found on one, let two join; the group,
     the nodes configuration and the caches must agree, and a write must be readable everywhere.
     """
 
@@ -42,10 +42,10 @@ def test_provision_and_join_make_three_members() -> None:
         assert await world.run(n3, n3.client.get("key")) == value(1, "one")
         assert await world.run(n3, n3.client.get_version("key")) == 1
         await until(lambda: n3.cache.nodes.value.version == n1.cache.nodes.value.version)
-        states = {node.metadata_server_state for node in n3.cache.nodes.value.members()}
+        states = {node.metadata_server_state for node in n3.cache.nodes.value.all_nodes()}
         assert states == {MetadataServerState.MEMBER}
         assert n1.server is not None
-        assert set(n1.server.status().members) == {1, 2, 3}
+        assert set(n1.server.status().voters) == {1, 2, 3}
 
     simulate(1, main)
 
@@ -106,7 +106,7 @@ def test_a_blank_disk_of_a_provisioned_node_founds_nothing() -> None:
 
 @pytest.mark.parametrize("death", list(Death))
 def test_all_restart_from_disk(death: Death) -> None:
-    """Goal: acknowledged writes survive a crash of all members. Method: kill all three at once.
+    """Goal: acknowledged writes survive a crash of all voters. Method: kill all three at once.
     After the restart they find each other from their disks alone, elect a leader, and serve the
     value."""
 
@@ -174,25 +174,25 @@ def test_remove_and_add_again() -> None:
         assert other.server is not None and other.cache.me is not None
         order = RemoveFromMetadataCluster(other.cache.me.id)
         reply = await world.run(leader, leader.server.remove(order))
-        assert reply.verdict is MembershipVerdict.DONE
+        assert reply.verdict is ChangeVerdict.DONE
         await until(lambda: other.phase is MetadataServerPhase.STANDBY)
         await asyncio.sleep(5)
         assert other.phase is MetadataServerPhase.STANDBY
         assert _state(leader, host) is MetadataServerState.STANDBY
         again = await world.run(leader, leader.server.remove(order))
-        assert again.verdict is MembershipVerdict.NOT_A_MEMBER
+        assert again.verdict is ChangeVerdict.NOT_A_VOTER
         assert again.reason == f"node 'N{other.cache.me.id}' is not a member"
         joined = await world.run(other, other.server.join_now())
-        assert joined.verdict is MembershipVerdict.DONE
+        assert joined.verdict is ChangeVerdict.DONE
         await until(lambda: world.is_settled_member(host))
         twice = await world.run(other, other.server.join_now())
-        assert twice.verdict is MembershipVerdict.ALREADY_MEMBER
+        assert twice.verdict is ChangeVerdict.ALREADY_VOTER
 
     simulate(4, main)
 
 
 def test_the_leader_removes_itself_and_the_last_member_stays() -> None:
-    """Goal: the two special removals. Method: of two members remove the leader; the other one
+    """Goal: the two special removals. Method: of two voters remove the leader; the other one
     leads; it refuses to be removed.
     """
 
@@ -204,11 +204,11 @@ def test_the_leader_removes_itself_and_the_last_member_stays() -> None:
         other = next(one for one in world.machines.values() if one is not leader)
         order = RemoveFromMetadataCluster(leader.cache.me.id)
         await world.run(leader, leader.server.remove(order))
-        await until(lambda: other.leads and len(other.server.status().members) == 1)
+        await until(lambda: other.leads and len(other.server.status().voters) == 1)
         assert other.server is not None and other.cache.me is not None
         last = RemoveFromMetadataCluster(other.cache.me.id)
         reply = await world.run(other, other.server.remove(last))
-        assert reply.verdict is MembershipVerdict.REFUSED
+        assert reply.verdict is ChangeVerdict.REFUSED
         assert reply.reason == "cannot remove the only member"
         await until(lambda: _state(other, leader.host) is MetadataServerState.STANDBY)
         assert await world.run(leader, leader.client.get("nodes_config")) is not None
@@ -217,7 +217,7 @@ def test_the_leader_removes_itself_and_the_last_member_stays() -> None:
 
 
 def test_a_member_that_was_removed_while_it_was_down_retires() -> None:
-    """Goal: it must not campaign against those who stayed. Method: remove a dead member, restart
+    """Goal: it must not campaign against those who stayed. Method: remove a dead voter, restart
     it; it learns from the nodes configuration that it is a standby and can be added again.
     """
 
@@ -247,8 +247,8 @@ def test_a_member_that_was_removed_while_it_was_down_retires() -> None:
 
 
 def test_a_lost_disk_is_not_taken_for_the_member() -> None:
-    """Goal: a member that lost its votes is ignored. Method: wipe a member's disk. It is refused
-    with the documented message until it is removed. Then it can be added as a new member.
+    """Goal: a voter that lost its votes is ignored. Method: wipe a voter's disk. It is refused
+    with the documented message until it is removed. Then it can be added as a new voter.
     """
 
     async def main(loop: SimLoop) -> None:
@@ -264,15 +264,15 @@ def test_a_lost_disk_is_not_taken_for_the_member() -> None:
         back = await world.restart(host, (leader.host,))
         await until(lambda: back.server is not None and back.server.replica is not None)
         assert back.server is not None
-        refused = await world.run(back, MembershipKeeper(back.server).join(automatic=True))
-        assert refused.verdict is MembershipVerdict.FORBIDDEN
+        refused = await world.run(back, VoteKeeper(back.server).join(automatic=True))
+        assert refused.verdict is ChangeVerdict.FORBIDDEN
         assert "has registered before with a different storage id" in refused.reason
         await asyncio.sleep(3)
         assert back.phase is MetadataServerPhase.STANDBY
         await world.run(leader, leader.server.remove(RemoveFromMetadataCluster(gone.id)))
         await until(lambda: _state(leader, host) is MetadataServerState.STANDBY)
         joined = await world.run(back, back.server.join_now())
-        assert joined.verdict is MembershipVerdict.DONE
+        assert joined.verdict is ChangeVerdict.DONE
         await until(lambda: world.is_settled_member(host))
 
     simulate(7, main)
@@ -402,7 +402,7 @@ def test_a_value_larger_than_an_envelope_reaches_all() -> None:
 
 def test_an_orderly_stop_hands_the_leadership_over() -> None:
     """Goal: a rolling restart costs no election timeout. Method: hand over, then kill; another
-    member leads at once.
+    voter leads at once.
     """
 
     async def main(loop: SimLoop) -> None:

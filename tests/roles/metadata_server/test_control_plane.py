@@ -107,7 +107,7 @@ def test_a_tool_that_drops_our_fields_changes_none_of_them() -> None:
                 proxy_pb2.PutRequest(key="nodes_config", value=value, precondition=NONE)
             )
             nodes = decode_nodes_configuration((await machine.client.get("nodes_config")).data)
-            generation = nodes.members()[0].stores_generation
+            generation = nodes.all_nodes()[0].stores_generation
             seen.append((nodes.held_since_ms, nodes.restored_from, generation))
         assert seen == [(5, 7, 1), (5, 7, 1), (None, 7, 1), (None, 7, 1)]
         assert nodes.features == ("edited",)
@@ -200,7 +200,7 @@ def test_before_provisioning() -> None:
 
 
 def test_the_standing_of_a_member_and_its_membership_orders() -> None:
-    """Goal: the figures and the codes of the membership commands. Method: the only member of a
+    """Goal: the figures and the codes of the membership commands. Method: the only voter of a
     cluster is asked, ordered to join, to remove itself, and to remove a stranger.
     """
 

@@ -114,7 +114,7 @@ class Trouble:
         source, target = self._rng.sample(HOSTS, 2)
         self._world.network.cut(source, target, both_ways=False)
         await asyncio.sleep(self._rng.uniform(0.5, 3.0))
-        self._world.network.mend(source, target, both_ways=False)
+        self._world.network.uncut(source, target, both_ways=False)
 
     async def busy(self) -> None:
         """The disk asks for pauses."""

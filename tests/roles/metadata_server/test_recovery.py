@@ -1,4 +1,4 @@
-"""Recovery from one metadata server: which data is kept, and what happens to returning members."""
+"""Recovery from one metadata server: which data is kept, and what happens to returning voters."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.grpc_status import GrpcError
-from restate_node.types.messages.metadata import MembershipVerdict, MetadataServerPhase
+from restate_node.types.messages.metadata import ChangeVerdict, MetadataServerPhase
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.nodes import MetadataServerState
@@ -70,7 +70,7 @@ async def recover(
 
 def states(machine: Machine) -> list[MetadataServerState]:
     assert machine.server is not None
-    return [node.metadata_server_state for node in machine.server.stored_nodes().members()]
+    return [node.metadata_server_state for node in machine.server.stored_nodes().all_nodes()]
 
 
 def test_the_survivor_goes_on_with_what_it_has() -> None:
@@ -86,7 +86,7 @@ def test_the_survivor_goes_on_with_what_it_has() -> None:
         nodes_before = n2.server.stored_nodes().version
         plan = await recover(world, n2)
         assert plan.former_names == "N1, N2, N3"
-        assert set(n2.server.status().members) == {N2}
+        assert set(n2.server.status().voters) == {N2}
         assert await world.run(n2, n2.client.get("key")) == value(1, "kept")
         epoch = await world.run(n2, n2.client.get(epoch_metadata_key(P0)))
         assert epoch is not None and epoch.version == 3 + VERSION_STRIDE
@@ -107,7 +107,7 @@ def test_the_survivor_goes_on_with_what_it_has() -> None:
 @pytest.mark.parametrize("seed", range(20))
 def test_a_crash_leaves_one_group_or_the_other(seed: int) -> None:
     """Goal: recovery is one step. Method: lose power at some moment of it; the next life has the
-    three former members, or itself, and then all objects renumbered; a second attempt succeeds."""
+    three former voters, or itself, and then all objects renumbered; a second attempt succeeds."""
 
     async def main(loop: SimLoop) -> None:
         world = World(loop)
@@ -118,9 +118,9 @@ def test_a_crash_leaves_one_group_or_the_other(seed: int) -> None:
         world.kill("n2", Death.POWER_LOST)
         n2 = await world.boot("n2")
         assert n2.server is not None and n2.server.replica is not None
-        members = set(n2.server.status().members)
-        assert members in ({1, 2, 3}, {2})
-        if members == {1, 2, 3}:
+        voters = set(n2.server.status().voters)
+        assert voters in ({1, 2, 3}, {2})
+        if voters == {1, 2, 3}:
             await recover(world, n2)
         await until(lambda: n2.leads)
         logs = await world.run(n2, n2.client.get(LOGS_KEY))
@@ -156,7 +156,7 @@ def fenced(machine: Machine) -> bool:
 
 
 def is_retired(machine: Machine) -> bool:
-    """It knows from the nodes configuration that it is no member, and campaigns no more."""
+    """It knows from the nodes configuration that it is no voter, and campaigns no more."""
     assert machine.server is not None and machine.server.replica is not None
     return machine.server.replica.is_retired
 
@@ -185,9 +185,9 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
             assert machine.phase is MetadataServerPhase.STANDBY
             assert machine.server is not None
             reply = await world.run(machine, machine.server.join_now())
-            assert reply.verdict is MembershipVerdict.FORBIDDEN
+            assert reply.verdict is ChangeVerdict.FORBIDDEN
             assert "replicated-metadata-server" in reply.reason
-        assert n2.server is not None and set(n2.server.status().members) == {N2}
+        assert n2.server is not None and set(n2.server.status().voters) == {N2}
         for host in [machine.host for machine in (n1, n3) if fenced(machine)]:
             world.kill(host)
             again = await world.boot(host, HOSTS)
@@ -199,7 +199,7 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
         await until(lambda: n1.server is not None and n1.server.replica is not None)
         assert n1.server is not None
         reply = await world.run(n1, n1.server.join_now())
-        assert reply.verdict is MembershipVerdict.DONE, reply
+        assert reply.verdict is ChangeVerdict.DONE, reply
         await until(lambda: n1.phase is MetadataServerPhase.MEMBER)
         await world.run(n1, n1.client.put("key", value(3), MatchesVersion(Version(2))))
 
@@ -207,7 +207,7 @@ def test_former_members_that_come_back_are_refused(seed: int) -> None:
 
 
 def test_the_old_majority_gives_up_without_meeting_the_survivor() -> None:
-    """Goal: old members give up when they learn of the recovered group from any source. Method: cut
+    """Goal: old voters give up when they learn of the recovered group from any source. Method: cut
     off the survivor. The two others return and elect a leader. Then one receives a nodes
     configuration that it cannot have written."""
 
@@ -234,7 +234,7 @@ def test_the_old_majority_gives_up_without_meeting_the_survivor() -> None:
 
 def test_an_ordinary_leader_never_gives_up() -> None:
     """Goal: caches that are ahead of a new leader's store for a moment do no harm. Method: change
-    the nodes configuration repeatedly while leaders are killed; no member leaves its group."""
+    the nodes configuration repeatedly while leaders are killed; no voter leaves its group."""
 
     async def main(loop: SimLoop) -> None:
         world = World(loop)
@@ -254,13 +254,13 @@ def test_an_ordinary_leader_never_gives_up() -> None:
 
 def test_refusals() -> None:
     """Goal: nothing is given up while a majority answers or another one knows more; the only
-    member has nothing to recover. Method: a whole group; a lone one."""
+    voter has nothing to recover. Method: a whole group; a lone one."""
 
     async def main(loop: SimLoop) -> None:
         world = World(loop)
         n1 = await world.boot("n1")
         assert n1.server is not None
-        with pytest.raises(RecoveryRefused, match="not a member"):
+        with pytest.raises(RecoveryRefused, match="not a voter"):
             await world.run(n1, n1.server.recovery_standing())
         world.kill("n1")
         world.wipe("n1")
@@ -275,7 +275,7 @@ def test_refusals() -> None:
         standing = await world.run(n2, n2.server.recovery_standing())
         assert (standing.objection, standing.answering) == (None, ())
         await recover(world, n2)
-        with pytest.raises(RecoveryRefused, match="only member"):
+        with pytest.raises(RecoveryRefused, match="only voter"):
             await world.run(n2, n2.server.recovery_standing())
 
     simulate(1, main)
@@ -316,7 +316,7 @@ def test_a_forced_recovery_ends_a_group_that_is_alive() -> None:
 
 
 def test_of_two_survivors_the_one_with_more_is_named() -> None:
-    """Goal: recovery drops no entry that a survivor has. Method: five members, three lost; one of
+    """Goal: recovery drops no entry that a survivor has. Method: five voters, three lost; one of
     the two survivors was down while the others continued."""
 
     async def main(loop: SimLoop) -> None:

@@ -27,13 +27,13 @@ from restate_node.types.raft import (
     EntryKind,
     HardState,
     Index,
-    Members,
     Snapshot,
     SnapshotMeta,
     Term,
+    Voters,
 )
 
-MEMBERS = Members(Version(1), {PlainNodeId(1): 7})
+MEMBERS = Voters(Version(1), {PlainNodeId(1): 7})
 
 
 def entry(index: int, term: int = 1) -> Entry:

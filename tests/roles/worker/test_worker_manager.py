@@ -144,14 +144,14 @@ Change = Callable[[NodesConfiguration], NodesConfiguration]
 
 def _set_state(state: WorkerState) -> Change:
     def change(nodes: NodesConfiguration) -> NodesConfiguration:
-        (node,) = nodes.members()
+        (node,) = nodes.all_nodes()
         return nodes.updated(replace(node, worker_state=state), None)
 
     return change
 
 
 def _reborn(nodes: NodesConfiguration) -> NodesConfiguration:
-    (node,) = nodes.members()
+    (node,) = nodes.all_nodes()
     return nodes.updated(replace(node, current_generation=GenerationalNodeId(node.id, 9)), None)
 
 
@@ -177,7 +177,7 @@ def test_activation(before: Change, after: WorkerState) -> None:
         values[NODES_CONFIGURATION_KEY] = encode_nodes_configuration(nodes)
         world.metadata.unavailable = False
         await asyncio.sleep(3)
-        (node,) = decode_nodes_configuration(values[NODES_CONFIGURATION_KEY]).members()
+        (node,) = decode_nodes_configuration(values[NODES_CONFIGURATION_KEY]).all_nodes()
         assert node.worker_state is after
 
     run(main)

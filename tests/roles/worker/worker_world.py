@@ -465,7 +465,7 @@ class World:
         self.defaults = HandlerDefaults()
         self.tracer: Tracer | None = None
         self.cluster_format = int(HIGHEST_FORMAT)
-        """What all members of the cluster understand."""
+        """What all nodes of the cluster understand."""
         self.record_bytes_max = RECORD_BYTES_MAX
         self.bucket: SimBucket | None = None
         """Where workers that boot from now on have their snapshots."""
@@ -479,7 +479,7 @@ class World:
         return self.logs.create(LogId(0))
 
     async def add_workers(self, count: int) -> list[Worker]:
-        """Members of the cluster, booted; partition 0 is placed on all of them."""
+        """Nodes of the cluster, booted; partition 0 is placed on all of them."""
         numbers = range(1, count + 1)
         self.workers = [Worker(self, number) for number in numbers]
         members = {

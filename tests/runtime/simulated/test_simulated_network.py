@@ -392,7 +392,7 @@ def test_one_way_cut() -> None:
 
 
 def test_one_swimlane_cut() -> None:
-    """Goal: gossip is cut off, appends go on; mending restores it."""
+    """Goal: gossip is cut off, appends go on; its end restores gossip."""
 
     async def main(world: World) -> None:
         gossip, _ = await world.connect(Swimlane.GOSSIP)
@@ -403,7 +403,7 @@ def test_one_swimlane_cut() -> None:
         append.send(b"record")
         await asyncio.sleep(1)
         assert sorted(log.frames for log in world.accepted) == [[], [b"record"]]
-        world.network.mend("node-1", "node-2", Swimlane.GOSSIP)
+        world.network.uncut("node-1", "node-2", Swimlane.GOSSIP)
         await asyncio.sleep(2)
         assert sorted(log.frames for log in world.accepted) == [[b"record"], [b"rumour"]]
 

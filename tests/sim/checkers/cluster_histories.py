@@ -30,9 +30,9 @@ from restate_node.sim.history.events import (
     Healed,
     NodeReady,
     PatchAcknowledged,
-    Progress,
     RecordApplied,
     RecordRead,
+    ReplicaProgress,
     SegmentSeen,
     SnapshotsKept,
     StateDumped,
@@ -113,7 +113,7 @@ def strained(*events: Event) -> list[Event]:
 
 def looks(applied: int, *, leads: bool, node: str = "n1#1") -> list[Event]:
     """One replica, looked at every second from 10 to 20 s."""
-    return [Progress(10.0 + i, node, 0, applied, applied + 1, leads) for i in range(11)]
+    return [ReplicaProgress(10.0 + i, node, 0, applied, applied + 1, leads) for i in range(11)]
 
 
 def behind(*later: Event) -> list[Event]:
@@ -168,15 +168,15 @@ GOOD: dict[str, list[list[Event]]] = {
         ]
     ],
     "H1": [
-        behind(Progress(21.0, "n1#1", 0, 8, 9, True)),
+        behind(ReplicaProgress(21.0, "n1#1", 0, 8, 9, True)),
         [
             *looks(8, leads=True)[:6],
-            Progress(15.5, "n3#1", 0, 2, 9, False),  # removed, and added again at 20.4
+            ReplicaProgress(15.5, "n3#1", 0, 2, 9, False),  # removed, and added again at 20.4
             *looks(8, leads=True)[6:],
             PatchAcknowledged(11.0, "n2#1", 0, 8),
             WELL,
-            Progress(20.4, "n3#1", 0, 2, 9, False),
-            Progress(21.0, "n3#1", 0, 8, 9, False),
+            ReplicaProgress(20.4, "n3#1", 0, 2, 9, False),
+            ReplicaProgress(21.0, "n3#1", 0, 8, 9, False),
         ],
         [*looks(8, leads=True), PatchAcknowledged(11.0, "n2#1", 0, 8), WELL],
         [*looks(8, leads=True), PatchAcknowledged(19.0, "n2#1", 0, 9), WELL],
@@ -184,7 +184,7 @@ GOOD: dict[str, list[list[Event]]] = {
         [*looks(8, leads=False), EpochBegan(19.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
         [
             *looks(8, leads=True),
-            Progress(15.0, "n3#1", 0, 2, 9, False),
+            ReplicaProgress(15.0, "n3#1", 0, 2, 9, False),
             PatchAcknowledged(11.0, "n2#1", 0, 8),
             WELL,
         ],
@@ -268,7 +268,7 @@ BAD: dict[str, list[list[Event]]] = {
     ],
     "H1": [
         [*looks(8, leads=False), WELL],
-        behind(Progress(21.0, "n3#1", 0, 7, 9, False)),
+        behind(ReplicaProgress(21.0, "n3#1", 0, 7, 9, False)),
         [*looks(8, leads=False), EpochBegan(13.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
     ],
     "C1": [

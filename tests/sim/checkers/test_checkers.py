@@ -17,7 +17,6 @@ from restate_node.sim.history.events import (
     History,
     Leading,
     Observed,
-    Progress,
     RaftApplied,
     RaftEntry,
     RaftLeader,
@@ -26,6 +25,7 @@ from restate_node.sim.history.events import (
     RecordRead,
     RegisterCalled,
     RegisterUsed,
+    ReplicaProgress,
     SegmentAcknowledged,
     SegmentSeen,
     StateSeen,
@@ -79,8 +79,8 @@ def chain(version: int, *bases: int, marker: bool = False, node: str = "n1#1") -
     return ChainSeen(2.0, node, version, 0, tuple(segments))
 
 
-def progress(at: float, applied: int, tail_lsn: int, *, leads: bool = False) -> Progress:
-    return Progress(at, "n1#1", 0, applied, tail_lsn, leads)
+def progress(at: float, applied: int, tail_lsn: int, *, leads: bool = False) -> ReplicaProgress:
+    return ReplicaProgress(at, "n1#1", 0, applied, tail_lsn, leads)
 
 
 def called(call: int, at: float, request: Request) -> Event:

@@ -101,13 +101,13 @@ async def reconfigure(
     """
     if provider not in (None, ProviderKind.REPLICATED.value):
         raise UsageError(f"--provider: logs are replicated here, '{provider}' is not supported")
-    members = parse_nodes(nodeset) if nodeset else ()
+    nodes = parse_nodes(nodeset) if nodeset else ()
     writer = None if sequencer is None else parse_node(sequencer)
     copies = parse_replication("--replication", replication)
     logs = await session.cluster.logs()
     ids = known_ids("log", checked_ids(log_id), logs.chains)
     configuration = await session.cluster.nodes_configuration()
-    known_nodes([*members, *([] if writer is None else [writer])], configuration)
+    known_nodes([*nodes, *([] if writer is None else [writer])], configuration)
 
     async def one(log: LogId) -> Outcome:
         chain = logs.chains[log]
@@ -116,7 +116,7 @@ async def reconfigure(
             provider=ProviderKind.REPLICATED.value,
             replication=None if copies is None else {"replication_property": str(copies)},
             sequencer=None if writer is None else NodeId(id=writer),
-            nodeset=[NodeId(id=node) for node in members],
+            nodeset=[NodeId(id=node) for node in nodes],
         )
         request = SealAndExtendChainRequest(log_id=log, extension=extension)
         request.min_version.value = min_version
@@ -285,9 +285,9 @@ def _reconfigured(log: LogId, chain: Chain, response: SealAndExtendChainResponse
     index, loglet = chain.tail.index, None if params is None else loglet_text(params.loglet_id)
     lines += ["", "Sealed segment", f" ├ Index: {index}", f" ├ Tail LSN: {sealed.tail_offset}"]
     if params is not None:
-        members = ", ".join(f"N{node}" for node in sorted(params.nodeset))
+        nodes = ", ".join(f"N{node}" for node in sorted(params.nodeset))
         lines += [f" ├ Loglet ID: {loglet}", f" ├ Sequencer: {params.sequencer}"]
-        lines += [f" ├ Replication: {params.replication}", f" ├ Node Set: [{members}]"]
+        lines += [f" ├ Replication: {params.replication}", f" ├ Node Set: [{nodes}]"]
     lines += [f" └ Provider: {sealed.provider}", ""]
     closed: Json = {"index": index, "tail_lsn": sealed.tail_offset, "loglet_id": loglet}
     return tuple(lines), {**document, "sealed": closed}

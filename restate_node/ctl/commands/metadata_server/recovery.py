@@ -2,10 +2,10 @@
 majority.
 
     copies of every node that answers ──┐
-    the member to go on from ◀──────────┴── RecoverMetadata, first only to ask
+    the voter to go on from ◀──────────┴── RecoverMetadata, first only to ask
 
-The member must run, even if it only waits for its cluster. If no node knows the members then, the
-command looks for the member at the addresses of the command line.
+The voter must run, even if it only waits for its cluster. If no node knows the voters then, the
+command looks for the voter at the addresses of the command line.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ app = part()
 
 LOSSES = (
     "What may be lost permanently:",
-    "  - every change that the lost members acknowledged and {} never received, however many. Of",
+    "  - every change that the lost voters acknowledged and {} never received, however many. Of",
     "    the four objects that all nodes cache, the newest copy of a node that answers is taken",
     "    (COPY); placements of partitions (pp_epoch_…) and other keys are as {} has them",
-    "  - records of log segments that only the lost members knew of",
+    "  - records of log segments that only the lost voters knew of",
     "Versions and leader epochs jump far ahead, so that none of them gets a second meaning.",
 )
 FENCED = (
@@ -61,21 +61,21 @@ KEYS = Columns[RecoveredKey](
 @command(app, "recover", KEYS)
 async def recover(
     session: Session,
-    member: Annotated[
-        str, typer.Option("--from", metavar="NODE", help="The surviving member, such as N2.")
+    voter: Annotated[
+        str, typer.Option("--from", metavar="NODE", help="The surviving voter, such as N2.")
     ],
     accept_loss: Annotated[
         bool, typer.Option("--accept-loss", help="Recover. Without it, only show what may be lost.")
     ] = False,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Recover even if other members answer or have more entries."),
+        typer.Option("--force", help="Recover even if other voters answer or have more entries."),
     ] = False,
 ) -> Report:
-    """Continue the metadata cluster from one member, because its majority is lost permanently.
+    """Continue the metadata cluster from one voter, because its majority is lost permanently.
 
-    That member must be running. If no node knows the cluster any more, give its address. It becomes
-    the only member; add others with `metadata-server add-node`. Run the recovery only once.
+    That voter must be running. If no node knows the cluster any more, give its address. It becomes
+    the only voter; add others with `metadata-server add-node`. Run the recovery only once.
 
     Examples:
       restatectl metadata-server recover --from N2
@@ -85,7 +85,7 @@ async def recover(
       {"node", "term", "last_index", "committed", "members", "answering", "refusal", "done",
        "keys": [{{columns}}]}
     """
-    wanted = parse_node(member)
+    wanted = parse_node(voter)
     link, preview = await _find(session.cluster, wanted)
     copies = [
         MetadataCopy(kind=int(kind), encoded=blob)
@@ -105,7 +105,7 @@ async def recover(
 
 
 async def _find(cluster: Cluster, wanted: PlainNodeId) -> tuple[Link, RecoverMetadataResponse]:
-    """The connection to the member, and its plan for a recovery."""
+    """The connection to the voter, and its plan for a recovery."""
     links = [cluster.link(address) for address in cluster.addresses]
     try:
         node = (await cluster.nodes_configuration()).node(wanted)
@@ -137,7 +137,7 @@ def recovery_report(response: RecoverMetadataResponse, accept_loss: bool) -> Rep
     name = plain_text(PlainNodeId(response.node_id))
     lost = _names([node for node in response.members if node != response.node_id])
     if response.done:
-        lines = (f"{name} is the only member of the metadata cluster now.", FENCED.format(lost))
+        lines = (f"{name} is the only voter now.", FENCED.format(lost))
         return Report(_document(response), lines)
     problem = NOT_DONE
     if response.HasField("refusal"):
@@ -146,11 +146,11 @@ def recovery_report(response: RecoverMetadataResponse, accept_loss: bool) -> Rep
 
 
 def _blocks(response: RecoverMetadataResponse) -> list[Block]:
-    """The state of the member, and what a recovery may lose."""
+    """The state of the voter, and what a recovery may lose."""
     name = plain_text(PlainNodeId(response.node_id))
     undecided = response.last_index - response.committed
     return [
-        f"Metadata cluster: members {_names(response.members)}; "
+        f"Metadata cluster: voters {_names(response.members)}; "
         f"besides {name} answer: {_names(response.answering) or 'none'}",
         f"{name}: term {response.term}, last entry {response.last_index}, committed "
         f"{response.committed} ({undecided} undecided, they are kept)",

@@ -45,12 +45,12 @@ Answers = Mapping[PlainNodeId, "StatusResponse | CtlError"]
 app = part()
 
 
-def _members(configuration: MetadataServerConfiguration) -> list[str]:
-    return [f"N{member}" for member in sorted(configuration.members)]
+def _voters(configuration: MetadataServerConfiguration) -> list[str]:
+    return [f"N{voter}" for voter in sorted(configuration.members)]
 
 
-def _members_text(members: list[str]) -> str:
-    return f"[{','.join(members)}]"
+def _voters_text(voters: list[str]) -> str:
+    return f"[{','.join(voters)}]"
 
 
 def _status(status: MetadataServerStatus) -> str:
@@ -70,7 +70,7 @@ SERVERS = Columns[Reply[Node, StatusResponse]](
     Column("STATUS", "status", via("found.status", _status)),
     Column("VERSION", "version", "found.configuration.version.value", "v{}"),
     Column("LEADER", "leader", via("found.leader", "N{}".format)),
-    Column("MEMBERS", "members", via("found.configuration", _members), _members_text),
+    Column("MEMBERS", "members", via("found.configuration", _voters), _voters_text),
     Column("APPLIED", "applied", "found.raft.applied"),
     Column("COMMITTED", "committed", "found.raft.committed"),
     Column("TERM", "term", "found.raft.term"),
@@ -104,9 +104,9 @@ async def list_servers(session: Session) -> Report:
 
 @command(app, "add-node")
 async def add_node(session: Session, nodes: Nodes) -> Report:
-    """Make metadata servers members of the Raft group.
+    """Make metadata servers voters of the Raft group.
 
-    This also restores the vote of a member whose metadata store is empty or an older copy. The node
+    This also restores the vote of a voter whose metadata store is empty or an older copy. The node
     keeps an older copy beside its new store.
 
     Example:
@@ -116,10 +116,10 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
       {"nodes": [{"node", "outcome"}]}; outcome is added or already-member
     """
     cluster = session.cluster
-    members = known_nodes(parse_nodes(nodes), await cluster.nodes_configuration())
-    check_role(members, Role.METADATA_SERVER)
+    voters = known_nodes(parse_nodes(nodes), await cluster.nodes_configuration())
+    check_role(voters, Role.METADATA_SERVER)
     outcomes: list[tuple[Node, str]] = []
-    for node in members:
+    for node in voters:
         try:
             link = cluster.link_to(node)
             await _patiently(
@@ -130,12 +130,12 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
             if failure.status != "ALREADY_EXISTS":
                 raise CtlError(f"cannot add {plain_text(node.id)}: {failure}") from None
             outcomes.append((node, "already-member"))
-    return membership_report(outcomes)
+    return voters_report(outcomes)
 
 
 @command(app, "remove-node")
 async def remove_node(session: Session, nodes: Nodes) -> Report:
-    """Remove members from the Raft group. The last member cannot be removed.
+    """Remove voters from the Raft group. The last voter cannot be removed.
 
     Example:
       restatectl metadata-server remove-node N3
@@ -149,10 +149,10 @@ async def remove_node(session: Session, nodes: Nodes) -> Report:
     check_role(leaving, Role.METADATA_SERVER)
     for node in leaving:
         await _patiently(cluster, partial(_remove, session, configuration, node))
-    return membership_report([(node, "removed") for node in leaving])
+    return voters_report([(node, "removed") for node in leaving])
 
 
-def membership_report(outcomes: Sequence[tuple[Node, str]]) -> Report:
+def voters_report(outcomes: Sequence[tuple[Node, str]]) -> Report:
     """One line per node."""
     lines = tuple(_OUTCOME_TEXT[outcome].format(plain_text(n.id)) for n, outcome in outcomes)
     documents: list[Json] = [
@@ -162,15 +162,15 @@ def membership_report(outcomes: Sequence[tuple[Node, str]]) -> Report:
 
 
 async def _remove(session: Session, configuration: NodesConfiguration, node: Node) -> None:
-    """Only the leader can remove a member. No node knows it for certain, so ask every member."""
+    """Only the leader can remove a voter. No node knows it for certain, so ask every voter."""
     cluster, name = session.cluster, plain_text(node.id)
     request = RemoveNodeRequest(plain_node_id=node.id)
     failures: list[CallFailed] = []
-    for member in configuration.with_role(Role.METADATA_SERVER):
-        if member.metadata_server_state is not MetadataServerState.MEMBER:
+    for voter in configuration.with_role(Role.METADATA_SERVER):
+        if voter.metadata_server_state is not MetadataServerState.MEMBER:
             continue
         try:
-            await cluster.call(cluster.link_to(member), MetadataServerSvc.RemoveNode, request)
+            await cluster.call(cluster.link_to(voter), MetadataServerSvc.RemoveNode, request)
             return
         except CallFailed as failure:
             if failure.status == "INVALID_ARGUMENT":
@@ -179,12 +179,12 @@ async def _remove(session: Session, configuration: NodesConfiguration, node: Nod
             if failure.final:
                 break
     if not failures:
-        raise CtlError(f"cannot remove {name}: the metadata cluster has no members")
+        raise CtlError(f"cannot remove {name}: the metadata cluster has no voters")
     raise NotRemoved(failures_text(f"cannot remove {name}", failures), failures)
 
 
 class NotRemoved(CtlError):
-    """No member has executed the removal."""
+    """No voter has executed the removal."""
 
     def __init__(self, message: str, failures: Sequence[CallFailed]) -> None:
         super().__init__(message)
@@ -192,7 +192,7 @@ class NotRemoved(CtlError):
 
 
 async def _patiently(cluster: Cluster, call: Callable[[], Awaitable[object]]) -> None:
-    """Retry a call while another change of members is under way, or there is no leader."""
+    """Retry a call while another change of voters is under way, or there is no leader."""
     backoff = Backoff(PAUSE_MS / 1000, PAUSE_MS_MAX / 1000)
     for attempt in range(ROUNDS_MAX):
         try:

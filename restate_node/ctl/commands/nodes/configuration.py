@@ -70,7 +70,7 @@ def status_text(name: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class NodeRow:
     """A node of the configuration, and what the cluster or the node itself says of it."""
 
     node: Node
@@ -78,12 +78,12 @@ class Member:
     ident: IdentResponse | None = None
 
 
-def _storage_cell(row: Member) -> CellLike:
+def _storage_cell(row: NodeRow) -> CellLike:
     is_server = row.node.has_role(Role.LOG_SERVER)
     return storage_cell(row.node.storage_state.value) if is_server else ABSENT
 
 
-def _worker_state(row: Member) -> str:
+def _worker_state(row: NodeRow) -> str:
     return row.node.worker_state.value if row.node.has_role(Role.WORKER) else ABSENT
 
 
@@ -92,8 +92,8 @@ def _role_status(ident: IdentResponse, role: Role) -> str:
     return status_text(_ROLE_STATUSES[role].Name(getattr(ident, f"{name}_status")))
 
 
-def _status_of(role: Role) -> Callable[[Member], str | None]:
-    def value(row: Member) -> str | None:
+def _status_of(role: Role) -> Callable[[NodeRow], str | None]:
+    def value(row: NodeRow) -> str | None:
         if row.ident is None:
             return None
         return _role_status(row.ident, role) if row.node.has_role(role) else ABSENT
@@ -101,7 +101,7 @@ def _status_of(role: Role) -> Callable[[Member], str | None]:
     return value
 
 
-def _status_cell(row: Member) -> Cell:
+def _status_cell(row: NodeRow) -> Cell:
     if row.ident is None:
         return Cell("Unknown", Style.BAD)
     style = Style.GOOD if row.ident.status == NodeStatus.ALIVE else Style.WARNING
@@ -122,7 +122,7 @@ def _ident_document(ident: IdentResponse) -> Json:
     }
 
 
-_MEMBER: tuple[Column[Member], ...] = (
+_NODE: tuple[Column[NodeRow], ...] = (
     Column("NODE", "id", via("node.id", plain_text)),
     Column("GEN", "generation", "node.current_generation.generation"),
     Column("NAME", "name", "node.name"),
@@ -133,9 +133,9 @@ _MEMBER: tuple[Column[Member], ...] = (
     Column("", "worker_state", "node.worker_state.value"),
     Column("", "metadata_server_state", "node.metadata_server_state.value"),
 )
-MEMBERS = Columns[Member](*_MEMBER, Column("", "alive", "alive"))
-IDENTIFIED = Columns[Member](
-    *_MEMBER,
+NODES = Columns[NodeRow](*_NODE, Column("", "alive", "alive"))
+IDENTIFIED = Columns[NodeRow](
+    *_NODE,
     Column("STORAGE-STATE", "", _storage_cell),
     Column("WORKER-STATE", "", _worker_state),
     Column("UPTIME", "", lambda row: rough(row.ident.age_s) if row.ident else "N/A"),
@@ -162,16 +162,16 @@ DIRECT = Columns[Answer](
 )
 
 
-@command(app, "list", MEMBERS)
+@command(app, "list", NODES)
 async def list_nodes(
     session: Session,
     extra: Annotated[
         bool, typer.Option("--extra", help="Also ask every node for its state and versions.")
     ] = False,
 ) -> Report:
-    """List the members with id, generation, name, address and roles.
+    """List the nodes with id, generation, name, address and roles.
 
-    A node that is down is still a member; the last line names such nodes.
+    A node that is down stays in the list; the last line names such nodes.
 
     Example:
       restatectl nodes list --extra
@@ -186,7 +186,7 @@ async def list_nodes(
     except NotProvisioned as error:
         return unprovisioned_report(session.cluster.direct_answers(), error)
     if extra:
-        return extra_report(configuration, await ask_idents(session, configuration.members()))
+        return extra_report(configuration, await ask_idents(session, configuration.all_nodes()))
     return list_report(configuration, await ask_liveness(session))
 
 
@@ -230,7 +230,7 @@ async def set_worker_state(
 
 @command(app, "remove")
 async def remove(session: Session, nodes: NodesOption) -> Report:
-    """Remove members permanently. Fails while a log, a partition or the metadata needs them.
+    """Remove nodes permanently. Fails while a log, a partition or the metadata needs them.
 
     This is only the last step of `nodes retire`, which first moves everything off a node.
 
@@ -263,16 +263,16 @@ async def ask_liveness(session: Session) -> Liveness:
 
 
 def list_report(configuration: NodesConfiguration, alive: Liveness) -> Report:
-    """The members. Offline nodes are named below the table, as scripts rely on its columns."""
-    members = [Member(node, alive.get(node.id)) for node in configuration.members()]
-    offline = ", ".join(plain_text(row.node.id) for row in members if row.alive is False)
+    """The nodes. Offline nodes are named below the table, as scripts rely on its columns."""
+    nodes = [NodeRow(node, alive.get(node.id)) for node in configuration.all_nodes()]
+    offline = ", ".join(plain_text(row.node.id) for row in nodes if row.alive is False)
     below = notes([f"Offline: {offline}"] if offline else [])
-    return _report(configuration, MEMBERS.documents(members), MEMBERS.table(members), *below)
+    return _report(configuration, NODES.documents(nodes), NODES.table(nodes), *below)
 
 
 def extra_report(configuration: NodesConfiguration, idents: Idents) -> Report:
     """The list, with what the nodes say about themselves."""
-    rows = [Member(node, ident=idents.get(node.id)) for node in configuration.members()]
+    rows = [NodeRow(node, ident=idents.get(node.id)) for node in configuration.all_nodes()]
     table = IDENTIFIED.table(rows, extra=True)
     return _report(configuration, IDENTIFIED.documents(rows), table)
 

@@ -143,8 +143,8 @@ async def rebuild(
         raise UsageError("--from names the node of --node: choose another replica")
     [number] = await chosen_partitions(session, [str(partition)])
     named = [target] if chosen is None else [target, chosen]
-    members = known_nodes(named, await session.cluster.nodes_configuration())
-    check_role(members, Role.WORKER)
+    nodes = known_nodes(named, await session.cluster.nodes_configuration())
+    check_role(nodes, Role.WORKER)
     name = f"replica of partition {number} on {plain_text(target)}"
     session.require(f"Replace the {name}? It stops meanwhile.")
     progress, last = Progress(f"Rebuilding the {name}"), RebuildReplicaResponse()
@@ -157,7 +157,7 @@ async def rebuild(
             progress.show(response.received_bytes, response.size_bytes)
 
     request = RebuildReplicaRequest(partition_id=number, source=chosen)
-    await session.cluster.link_to(members[0]).follow(IntegritySvc.RebuildReplica, request, take)
+    await session.cluster.link_to(nodes[0]).follow(IntegritySvc.RebuildReplica, request, take)
     lines = [f"The {name} was rebuilt."]
     if last.kept_in:
         lines.append(f"Its former store stays in {last.kept_in}, until you delete it.")

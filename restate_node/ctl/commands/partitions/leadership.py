@@ -61,8 +61,8 @@ async def pin(
       {"partitions": [{"partition", "changed", "error"}]}
     """
     wanted = parse_node(node)
-    members = known_nodes([wanted], await session.cluster.nodes_configuration())
-    check_role(members, Role.WORKER, "it cannot lead")
+    known = known_nodes([wanted], await session.cluster.nodes_configuration())
+    check_role(known, Role.WORKER, "it cannot lead")
 
     def change(present: EpochMetadata) -> EpochMetadata:
         if wanted not in present.replicas:

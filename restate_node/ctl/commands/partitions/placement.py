@@ -83,9 +83,9 @@ async def set_replicas(
     """
     wanted = parse_nodes(replicas) if replicas else ()
     (number,) = await chosen_partitions(session, [str(partition)])
-    members = known_nodes(wanted, await session.cluster.nodes_configuration())
-    check_role(members, Role.WORKER)
-    for host, nodes in by_host(members).items():
+    known = known_nodes(wanted, await session.cluster.nodes_configuration())
+    check_role(known, Role.WORKER)
+    for host, nodes in by_host(known).items():
         if len(nodes) > 1:
             names = nodes_text([node.id for node in nodes])
             raise CtlError(f"{names} share the host {host}, which counts as one copy: name one")

@@ -74,11 +74,11 @@ async def repair(
        "problems"}
     """
     number = parse_node(node)
-    (member,) = known_nodes([number], await session.cluster.nodes_configuration())
-    check_role([member], Role.LOG_SERVER)
+    (entry,) = known_nodes([number], await session.cluster.nodes_configuration())
+    check_role([entry], Role.LOG_SERVER)
     bar = ProgressBar()
     try:
-        progress = await _to_its_end(session, member, dry_run, bar)
+        progress = await _to_its_end(session, entry, dry_run, bar)
     finally:
         bar.clear()
     return repair_report(number, progress)
@@ -118,22 +118,22 @@ def progress_line(name: str, progress: RepairProgress) -> str:
 
 
 async def _to_its_end(
-    session: Session, member: Node, dry_run: bool, bar: ProgressBar
+    session: Session, node: Node, dry_run: bool, bar: ProgressBar
 ) -> RepairProgress:
-    cluster, name = session.cluster, plain_text(member.id)
-    link = cluster.link_to(member)
-    start = StartRepairRequest(node=member.id, dry_run=dry_run)
+    cluster, name = session.cluster, plain_text(node.id)
+    link = cluster.link_to(node)
+    start = StartRepairRequest(node=node.id, dry_run=dry_run)
     try:
         progress = await cluster.call(link, OperatorSvc.StartRepair, start)
     except CallFailed as failure:
-        raise CtlError(_not_started(member, failure)) from None
+        raise CtlError(_not_started(node, failure)) from None
     silences = 0
     while progress.phase not in ("done", "refused"):
         bar.draw(progress_line(name, progress))
         await asyncio.sleep(LOOK_AGAIN_S)
         try:
             progress = await cluster.call(
-                link, OperatorSvc.GetRepair, GetRepairRequest(node=member.id)
+                link, OperatorSvc.GetRepair, GetRepairRequest(node=node.id)
             )
             silences = 0
         except CallFailed as failure:
@@ -145,11 +145,11 @@ async def _to_its_end(
     return progress
 
 
-def _not_started(member: Node, failure: CallFailed) -> str:
-    name = plain_text(member.id)
+def _not_started(node: Node, failure: CallFailed) -> str:
+    name = plain_text(node.id)
     if failure.status == "UNIMPLEMENTED":
         return f"{name} does not know repairs: it is of another release ({failure.address})"
-    if failure.unreachable and member.storage_state is StorageState.DATA_LOSS:
+    if failure.unreachable and node.storage_state is StorageState.DATA_LOSS:
         return f"{name} does not answer: start it with `{OPTION}`, then repeat ({failure})"
     if failure.unreachable:
         return f"{name} does not answer: start it, then repeat ({failure})"

@@ -171,11 +171,11 @@ def loglet_counts(node: PlainNodeId, logs: Logs) -> tuple[int, int]:
 
 
 def effective_nodes(found: Found, configuration: NodesConfiguration) -> list[Node]:
-    """Members of the nodeset that may hold records of it."""
-    members = [configuration.node(node) for node in found.params.nodeset]
+    """Nodes of the nodeset that may hold records of it."""
+    nodes = [configuration.node(node) for node in found.params.nodeset]
     return [
         node
-        for node in members
+        for node in nodes
         if node is not None
         and node.has_role(Role.LOG_SERVER)
         and node.storage_state is not StorageState.DISABLED

@@ -1,15 +1,15 @@
 """The state of every node, as this admin node knows it.
 
-    every heartbeat ──┐              ┌─▶ GetNodeState to every member, in parallel
+    every heartbeat ──┐              ┌─▶ GetNodeState to every node, in parallel
     a node died ──────┤─▶ a round ───┤
     a leader moved ───┘              └─▶ ClusterState, published with every answer
 
 A node counts as dead if it does not answer or if the failure detector says so; it was last seen
-when it last answered or gossiped. A member that has never answered is listed as dead, too, so that
+when it last answered or gossiped. A node that has never answered is listed as dead, too, so that
 the operator sees it. Each answer is published at once: a node that hangs must not delay the answers
 of others by its timeout.
 
-Invariants: every member is either alive or dead after the first round; a node that was removed is
+Invariants: every node is either alive or dead after the first round; a node that was removed is
 gone after the next; `settled` shows no node as alive because of an outdated answer.
 
 Driven by its own task; read by the controller and by `restatectl status`.
@@ -77,7 +77,7 @@ NodeEntry: TypeAlias = AliveNode | DeadNode
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """All members. `refreshed_at` is monotonic time."""
+    """All nodes. `refreshed_at` is monotonic time."""
 
     refreshed_at: float = 0.0
     versions: MetadataVersions = field(default_factory=MetadataVersions)
@@ -116,11 +116,11 @@ class ClusterStateCollector:
         tasks.spawn(TaskKind.ADMIN, "cluster state", self._run())
 
     def hurry(self) -> None:
-        """Ask all members now, not at the next heartbeat."""
+        """Ask all nodes now, not at the next heartbeat."""
         self._hurried.touch()
 
     async def settled(self) -> ClusterState:
-        """The state, once every member was asked recently; after `SETTLED_WAIT_S` in any case. A
+        """The state, once every node was asked recently; after `SETTLED_WAIT_S` in any case. A
         node that has just started, or whose process was paused, first has to complete a round.
 
         The answer of a process that has ended is left out, even if no round has noticed its end
@@ -138,9 +138,9 @@ class ClusterStateCollector:
     def _present(self, node: PlainNodeId, entry: NodeEntry) -> NodeEntry:
         if isinstance(entry, DeadNode):
             return entry
-        member = self._metadata.nodes.value.node(node)
+        one = self._metadata.nodes.value.node(node)
         is_over = self._liveness.state_of(node) in (Believed.DEAD, Believed.FAILING_OVER)
-        is_replaced = member is not None and member.current_generation != entry.node
+        is_replaced = one is not None and one.current_generation != entry.node
         age_s = self._clock.monotonic() - self._asked_at.value
         if is_over or is_replaced or age_s > self._round_s_max + SETTLED_WAIT_S:
             return DeadNode(self._last_seen(node))
@@ -161,22 +161,22 @@ class ClusterStateCollector:
                     await asyncio.sleep(DEBOUNCE_S)
 
     async def _round(self) -> None:
-        members, began = self._metadata.nodes.value.members(), self._clock.monotonic()
-        self._keep_only({member.id for member in members})
-        await asyncio.gather(*(self._poll(member) for member in members))
-        if members:
+        nodes, began = self._metadata.nodes.value.all_nodes(), self._clock.monotonic()
+        self._keep_only({node.id for node in nodes})
+        await asyncio.gather(*(self._poll(node) for node in nodes))
+        if nodes:
             self._asked_at.set(began)
 
-    async def _poll(self, member: Node) -> None:
-        if self._liveness.state_of(member.id) is Believed.DEAD:
-            self._publish(member.id, DeadNode(self._last_seen(member.id)))
+    async def _poll(self, node: Node) -> None:
+        if self._liveness.state_of(node.id) is Believed.DEAD:
+            self._publish(node.id, DeadNode(self._last_seen(node.id)))
             return
         try:
             answer = await self._fabric.call(
-                member.current_generation, GetNodeState(), NodeState, timeout_s=POLL_TIMEOUT_S
+                node.current_generation, GetNodeState(), NodeState, timeout_s=POLL_TIMEOUT_S
             )
         except RpcFailure:
-            self._publish(member.id, DeadNode(self._last_seen(member.id)))
+            self._publish(node.id, DeadNode(self._last_seen(node.id)))
             return
         processors = {status.partition: status for status in answer.processors}
         now_ms = self._clock.unix_ms()
@@ -188,10 +188,10 @@ class ClusterStateCollector:
             processors,
             disk_is_full=answer.disk_is_full,
             log_damage=answer.log_damage,
-            clock_ahead_ms=self._liveness.wrong_clocks().get(member.id, 0),
-            broken_links=tuple(link for link in links if link.source == member.id),
+            clock_ahead_ms=self._liveness.wrong_clocks().get(node.id, 0),
+            broken_links=tuple(link for link in links if link.source == node.id),
         )
-        self._publish(member.id, entry)
+        self._publish(node.id, entry)
 
     def _last_seen(self, node: PlainNodeId) -> int | None:
         """The time of the node's latest gossip or answer."""
@@ -212,10 +212,10 @@ class ClusterStateCollector:
             return
         self._set({**self.state.value.nodes, node: entry})
 
-    def _keep_only(self, members: set[PlainNodeId]) -> None:
+    def _keep_only(self, known: set[PlainNodeId]) -> None:
         nodes = self.state.value.nodes
-        if not members.issuperset(nodes):
-            self._set({node: entry for node, entry in nodes.items() if node in members})
+        if not known.issuperset(nodes):
+            self._set({node: entry for node, entry in nodes.items() if node in known})
 
     def _set(self, nodes: Mapping[PlainNodeId, NodeEntry]) -> None:
         now, versions = self._clock.monotonic(), self._metadata.versions()

@@ -108,9 +108,9 @@ def _too_few_living(
     nodes: NodesConfiguration,
     dead: Collection[PlainNodeId],
 ) -> str | None:
-    living = {node.id: node for node in nodes.members() if node.id not in dead}
+    living = {node.id: node for node in nodes.all_nodes() if node.id not in dead}
     reason = _infeasible(current, wanted, replace(nodes, nodes=living))
-    offline = [node.id for node in nodes.members() if node.id in dead]
+    offline = [node.id for node in nodes.all_nodes() if node.id in dead]
     return reason and f"while {nodes_text(offline)} cannot be reached, {reason}"
 
 
@@ -144,7 +144,7 @@ def infeasible_partition_replication(
     wanted: ClusterConfiguration, nodes: NodesConfiguration
 ) -> str | None:
     """Why the workers cannot satisfy the wanted replication even if all are alive, or None."""
-    alive = frozenset(node.current_generation for node in nodes.members())
+    alive = frozenset(node.current_generation for node in nodes.all_nodes())
     table = PartitionTable.equal_ranges(1, wanted.partition_replication)
     view = ClusterView(nodes=nodes, table=table, epochs={}, alive=alive)
     if not unplaceable(view):

@@ -225,7 +225,7 @@ class Controller:
             await wait_at_most(LOOK_S if self._settled else LOOK_UNSETTLED_S, first_change(*seen))
 
     async def _take_turn(self) -> None:
-        """A new controller decides nothing before all members were asked for their state."""
+        """A new controller decides nothing before all nodes were asked for their state."""
         mine = self._is_my_turn()
         if mine == self.is_controller:
             return

@@ -22,7 +22,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import EpochMetadata, PartitionTable, ReplicaSetConfiguration
 
-_NOBODY = GenerationalNodeId(PlainNodeId(0), 0)
+_NO_NODE = GenerationalNodeId(PlainNodeId(0), 0)
 """The writer of a log that has none yet."""
 
 
@@ -57,7 +57,7 @@ def copies_text(replication: ReplicationProperty, nodes: Collection[PlainNodeId]
 
 
 def _plan_log(log: LogId, logs: Logs, chain: Chain, nodes: NodesConfiguration) -> Planned:
-    writer = chain.replicated[-1].params.sequencer if chain.replicated else _NOBODY
+    writer = chain.replicated[-1].params.sequencer if chain.replicated else _NO_NODE
     decision = judge_log(log, chain, logs.configuration, nodes, writer)
     if isinstance(decision, Keep):
         return Planned(_segment_text(chain), None, decision.reason)

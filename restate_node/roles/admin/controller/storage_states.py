@@ -85,9 +85,9 @@ def _cannot_place(
 def _records_lost(before: NodesConfiguration, after: NodesConfiguration, logs: Logs) -> str | None:
     for log, segment in _segments(logs):
         if _may_be_lost(segment, after) and not _may_be_lost(segment, before):
-            members = nodes_text(segment.params.nodeset)
+            nodes = nodes_text(segment.params.nodeset)
             return (
-                f"{REFUSED}records of segment {segment.index} of log {log} on {members} may have "
+                f"{REFUSED}records of segment {segment.index} of log {log} on {nodes} may have "
                 "no other copy; wait until the log has moved and is trimmed beyond it"
             )
     return None
@@ -122,5 +122,5 @@ def _warnings(before: NodesConfiguration, after: NodesConfiguration, logs: Logs)
 
 def _fatal_failures(nodes: NodesConfiguration, logs: Logs) -> list[PlainNodeId]:
     """Log servers without which no nodeset would be left."""
-    candidates = [node.id for node in new_nodeset_candidates(nodes.members())]
+    candidates = [node.id for node in new_nodeset_candidates(nodes.all_nodes())]
     return [node for node in candidates if _cannot_place(nodes, logs, (node,)) is not None]

@@ -46,7 +46,7 @@ def _refusal(
     before: NodesConfiguration, after: NodesConfiguration, table: PartitionTable
 ) -> str | None:
     needed = table.replication or ReplicationProperty.of_nodes(1)
-    lacking = shortage(needed, new_replica_candidates(after.members()))
-    if lacking is None or shortage(needed, new_replica_candidates(before.members())) is not None:
+    lacking = shortage(needed, new_replica_candidates(after.all_nodes()))
+    if lacking is None or shortage(needed, new_replica_candidates(before.all_nodes())) is not None:
         return None
     return f"{REFUSED}{lacking}"

@@ -93,7 +93,7 @@ class ClusterCtrl:
         self, request: messages.ClusterStateRequest
     ) -> messages.ClusterStateResponse:
         state = self._collector.state.value
-        if self._metadata.nodes.value.members():
+        if self._metadata.nodes.value.all_nodes():
             state = await self._collector.settled()
         message = cluster_state_message(state, self._clock.monotonic())
         return messages.ClusterStateResponse(cluster_state=message)
@@ -255,19 +255,19 @@ class ClusterCtrl:
             read_replication(extension.replication) if extension.HasField("replication") else None
         )
         sequencer = self._life(extension.sequencer) if extension.HasField("sequencer") else None
-        nodeset = tuple(self._member(PlainNodeId(node.id)).id for node in extension.nodeset)
+        nodeset = tuple(self._node(PlainNodeId(node.id)).id for node in extension.nodeset)
         return SegmentRequest(replication, nodeset, sequencer)
 
     def _life(self, node: common_pb2.NodeId) -> GenerationalNodeId:
         if node.HasField("generation"):
             return GenerationalNodeId(PlainNodeId(node.id), node.generation)
-        return self._member(PlainNodeId(node.id)).current_generation
+        return self._node(PlainNodeId(node.id)).current_generation
 
-    def _member(self, node: PlainNodeId) -> Node:
-        member = self._metadata.nodes.value.node(node)
-        if member is None:
-            raise invalid_argument(f"{plain_text(node)} is not a member of the cluster")
-        return member
+    def _node(self, node: PlainNodeId) -> Node:
+        entry = self._metadata.nodes.value.node(node)
+        if entry is None:
+            raise invalid_argument(f"{plain_text(node)} is not in the cluster")
+        return entry
 
 
 @contextmanager

@@ -58,7 +58,7 @@ def read_replication(message: cluster_pb2.ReplicationProperty) -> ReplicationPro
 
 
 def read_choice(choices: type[Choice], noun: str, text: str) -> Choice:
-    """The member with this value. Raises INVALID_ARGUMENT, which lists all values."""
+    """The choice with this value. Raises INVALID_ARGUMENT, which lists all values."""
     try:
         return choices(text)
     except ValueError:

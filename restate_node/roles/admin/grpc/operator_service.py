@@ -93,7 +93,7 @@ class OperatorHandlers:
         nodes, logs = self._metadata.nodes.value, self._metadata.logs.value
         states = self._sources.states()
         dead = () if states is None else dead_in(states.value)
-        plan = plan_storage_states(nodes, logs, self._members(request.nodes), state, dead)
+        plan = plan_storage_states(nodes, logs, self._known(request.nodes), state, dead)
         return messages.PlanStorageStatesResponse(
             refusal=plan.refusal, warnings=plan.warnings, logs=_log_plans(plan.logs)
         )
@@ -107,7 +107,7 @@ class OperatorHandlers:
             self._metadata.partition_table.value,
             await self._epochs(),
             self._sources.alive(),
-            self._members(request.nodes),
+            self._known(request.nodes),
             state,
         )
         return messages.PlanWorkerStatesResponse(
@@ -129,11 +129,11 @@ class OperatorHandlers:
 
     # ------------------------------------------------------------ inside
 
-    def _members(self, numbers: Iterable[int]) -> frozenset[PlainNodeId]:
+    def _known(self, numbers: Iterable[int]) -> frozenset[PlainNodeId]:
         asked = frozenset(PlainNodeId(number) for number in numbers)
         for node in sorted(asked):
             if self._metadata.nodes.value.node(node) is None:
-                raise invalid_argument(f"{plain_text(node)} is not a member of the cluster")
+                raise invalid_argument(f"{plain_text(node)} is not in the cluster")
         return asked
 
     async def _epochs(self) -> dict[PartitionId, EpochMetadata]:

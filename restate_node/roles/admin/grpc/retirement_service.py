@@ -31,8 +31,8 @@ from restate_node.types.messages.grpc_status import (
     invalid_argument,
 )
 from restate_node.types.messages.metadata import (
-    MembershipReply,
-    MembershipVerdict,
+    ChangeReply,
+    ChangeVerdict,
     RemoveFromMetadataCluster,
 )
 from restate_node.types.metadata import MetadataKind
@@ -91,16 +91,16 @@ class RetirementService:
         if (stored := await self._store.get(KEY_OF[_NODES])) is not None:
             self._metadata.install_blob(_NODES, stored.data)
         nodes, table = self._metadata.nodes.value, self._metadata.partition_table.value
-        members = {node.id: node for node in nodes.members()}
+        known = {node.id: node for node in nodes.all_nodes()}
         left = [number for number in numbers if not nodes.is_tombstone(number)]
         if not left:
             return None
-        if unknown := [number for number in left if number not in members]:
-            raise invalid_argument(f"N{unknown[0]} is not a member of the cluster")
+        if unknown := [number for number in left if number not in known]:
+            raise invalid_argument(f"N{unknown[0]} is not in the cluster")
         epochs = await read_epochs(self._store, table.partitions)
         logs = await self._bifrost.chains()
         dead = dead_in(self._liveness.states.value)
-        return Retirement(members[left[0]], nodes, logs, table, epochs, dead, frozenset(left[1:]))
+        return Retirement(known[left[0]], nodes, logs, table, epochs, dead, frozenset(left[1:]))
 
     async def _take(self, step: Step, retirement: Retirement) -> None:
         node = retirement.node
@@ -131,20 +131,20 @@ class RetirementService:
             await self._bifrost.reconfigure(log, index, SegmentRequest(sequencer=sequencer))
 
     async def _remove_vote(self, retirement: Retirement) -> None:
-        """Only the leader can remove a member. It then writes that to the nodes configuration."""
+        """Only the leader can remove a voter. It then writes that to the nodes configuration."""
         order = RemoveFromMetadataCluster(retirement.node.id)
         servers = [node.id for node in retirement.nodes.with_role(Role.METADATA_SERVER)]
         reason = "no metadata server leads"
         async for _, reply in ask_each(
-            self._fabric, servers, order, MembershipReply, timeout_s=REMOVE_TIMEOUT_S
+            self._fabric, servers, order, ChangeReply, timeout_s=REMOVE_TIMEOUT_S
         ):
-            if not isinstance(reply, MembershipReply):
+            if not isinstance(reply, ChangeReply):
                 continue
-            if reply.verdict in (MembershipVerdict.DONE, MembershipVerdict.NOT_A_MEMBER):
+            if reply.verdict in (ChangeVerdict.DONE, ChangeVerdict.NOT_A_VOTER):
                 return
-            if reply.verdict is not MembershipVerdict.NOT_LEADER:
+            if reply.verdict is not ChangeVerdict.NOT_LEADER:
                 reason = reply.reason
-        raise GrpcError(StatusCode.INTERNAL, f"N{order.node} is still a metadata member: {reason}")
+        raise GrpcError(StatusCode.INTERNAL, f"N{order.node} is still a voter: {reason}")
 
     async def _replace(self, judged: Node, changed: Node) -> None:
         await self._edit(judged, lambda nodes: nodes.updated(changed, nodes.modified_at))
@@ -155,7 +155,7 @@ class RetirementService:
         """If the node has changed since the decision, do nothing: the next call decides again."""
 
         def edit(blob: bytes | None) -> bytes | None:
-            assert blob is not None, "the nodes configuration of a member exists"
+            assert blob is not None, "a node that has joined has the nodes configuration"
             nodes = decode_nodes_configuration(blob)
             is_same = nodes.node(judged.id) == judged
             return encode_nodes_configuration(change(nodes)) if is_same else None

@@ -46,7 +46,7 @@ def cluster_map(
         "replicas_wanted": workers if replication is None else replication.copies,
         "nodes": [
             _node(node, state.nodes.get(node.id)) | reported.get(node.name, {})
-            for node in nodes.members()
+            for node in nodes.all_nodes()
         ],
         "partitions": [
             _partition(number, alive)

@@ -50,7 +50,7 @@ class Versions(msgspec.Struct):
 
 
 class MetadataHealth(msgspec.Struct):
-    """The ids of the nodes that are members of the metadata store."""
+    """The ids of the nodes that are voters of the metadata store."""
 
     members: Sequence[int]
 
@@ -98,18 +98,18 @@ class ClusterPages:
 
     @serves("GET /cluster-health", {200: ClusterHealth}, role=None)
     async def cluster_health(self, _: Request) -> Response:
-        """List the members of the metadata store."""
+        """List the voters of the metadata store."""
         # 503 before there is a cluster.
         nodes = self._nodes.value
-        members = [
+        voters = [
             node.id
-            for node in nodes.members()
+            for node in nodes.all_nodes()
             if Role.METADATA_SERVER in node.roles
             and node.metadata_server_state is MetadataServerState.MEMBER
         ]
-        if not members:
+        if not voters:
             raise RequestRefused(503, "the cluster is not provisioned yet")
-        health = ClusterHealth(nodes.cluster_name, MetadataHealth(sorted(members)))
+        health = ClusterHealth(nodes.cluster_name, MetadataHealth(sorted(voters)))
         return json_response(200, health)
 
     async def no_subscriptions(self, _: Request) -> Response:

@@ -1,4 +1,4 @@
-"""Stands before each handler of the admin port: checks the role of its path, and audits a change.
+"""Runs before each handler of the admin port: checks the role of its path, and audits a change.
 
 A request is a change if its method is not GET, and its path needs more than the role read.
 """

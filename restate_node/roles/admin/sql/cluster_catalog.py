@@ -73,8 +73,8 @@ class ClusterRows:
         """Restrictions are of no use here: everything is small, or in memory."""
         if table.name in tables.NODE_TABLES:
             alive = {node.id: node for node in sorted(self._sources.liveness.alive.value)}
-            members = [node.id for node in self._sources.metadata.nodes.value.members()]
-            lives = {member: alive.get(member) for member in members}
+            nodes = [node.id for node in self._sources.metadata.nodes.value.all_nodes()]
+            lives = {entry: alive.get(entry) for entry in nodes}
             return _OfNodes(self._sources.fabric, table, lives)
         return _Once(self._readers[table.name])
 
@@ -82,7 +82,7 @@ class ClusterRows:
 
     async def _nodes(self) -> Rows:
         nodes = self._sources.metadata.nodes.value
-        return [self._node_row(node, nodes.version) for node in nodes.members()]
+        return [self._node_row(node, nodes.version) for node in nodes.all_nodes()]
 
     def _node_row(self, node: Node, version: int) -> list[Any]:
         return tables.NODES.row(
@@ -208,7 +208,7 @@ class ClusterRows:
 
 
 class _OfNodes:
-    """Asks all living members at once for their own rows. None marks a dead member."""
+    """Asks all living nodes at once for their own rows. None marks a dead node."""
 
     is_narrow = False
 
@@ -216,16 +216,16 @@ class _OfNodes:
         self,
         fabric: Fabric,
         table: SqlTable,
-        members: Mapping[PlainNodeId, GenerationalNodeId | None],
+        nodes: Mapping[PlainNodeId, GenerationalNodeId | None],
     ) -> None:
         self.missing = [
-            Missing(plain_text(member), "the node is not alive")
-            for member, life in members.items()
+            Missing(plain_text(node), "the node is not alive")
+            for node, life in nodes.items()
             if life is None
         ]
         self._fabric = fabric
         self._table = table
-        self._nodes = [life for life in members.values() if life is not None]
+        self._nodes = [life for life in nodes.values() if life is not None]
 
     async def next_rows(self) -> Rows | None:
         nodes, self._nodes = self._nodes, []

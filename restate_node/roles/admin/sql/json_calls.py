@@ -104,7 +104,7 @@ class JsonQuery:
 
 
 @dataclass(slots=True)
-class _Call(SyntaxNode):
+class _JsonCall(SyntaxNode):
     """A call that was rewritten, with what a longer path or a cast needs to write it again."""
 
     function: str = ""
@@ -188,11 +188,11 @@ class _Rewriter:
             call.function = _CASTS[kind]
             nodes[at] = self._written(call, nodes[at].before)
 
-    def _call(self, name: str, document: Sequence[SyntaxNode], path: tuple[str, ...]) -> _Call:
+    def _call(self, name: str, document: Sequence[SyntaxNode], path: tuple[str, ...]) -> _JsonCall:
         """Build the call. If the document is itself a part of another, join the two paths."""
         inner = _only_call(document)
         if inner is not None:
-            return _Call("", function=name, document=inner.document, path=inner.path + path)
+            return _JsonCall("", function=name, document=inner.document, path=inner.path + path)
         text = joined(document).strip()
         if not text or (name == "json_contains" and not path):
             least = "two" if name == "json_contains" else "one"
@@ -202,9 +202,9 @@ class _Rewriter:
         if _shown(document) in self._unions:
             self.functions[_TO_TEXT] = JsonFunction(_TO_TEXT, ())
             text = f"{_TO_TEXT}({text})"
-        return _Call("", function=name, document=text, path=path)
+        return _JsonCall("", function=name, document=text, path=path)
 
-    def _written(self, call: _Call, before: str) -> _Call:
+    def _written(self, call: _JsonCall, before: str) -> _JsonCall:
         indexes = tuple(bool(_INDEX.fullmatch(step)) for step in call.path)
         wanted = JsonFunction(call.function, indexes, call.operation)
         name = self._names.get(wanted)
@@ -231,13 +231,13 @@ def _separated(arguments: Sequence[SyntaxNode]) -> list[list[SyntaxNode]]:
     return found
 
 
-def _only_call(nodes: Sequence[SyntaxNode]) -> _Call | None:
+def _only_call(nodes: Sequence[SyntaxNode]) -> _JsonCall | None:
     """The call of `json_get`, if the nodes contain nothing else but brackets."""
     nodes = [node for node in nodes if node.text]
     if len(nodes) != 1:
         return None
     (node,) = nodes
-    if isinstance(node, _Call):
+    if isinstance(node, _JsonCall):
         return node if node.function == "json_get" else None
     return _only_call(node.parts) if node.text == "(" and node.parts else None
 
@@ -247,7 +247,7 @@ def _shown(nodes: Sequence[SyntaxNode]) -> str:
     nodes = [node for node in nodes if node.text]
     if len(nodes) == 1 and nodes[0].text == "(" and nodes[0].parts:
         return _shown(nodes[0].parts)
-    if len(nodes) == 1 and isinstance(nodes[0], _Call):
+    if len(nodes) == 1 and isinstance(nodes[0], _JsonCall):
         return nodes[0].operation or nodes[0].text
     if all(node.is_name or node.text == "." for node in nodes):
         return nodes[-1].text.strip('"')

@@ -1,6 +1,6 @@
 """What Restate's JSON functions of SQL compute, for columns of DataFusion.
 
-A document is taken apart along the path only: each level is decoded to its members' texts, and the
+A document is taken apart along the path only: each level is decoded to its elements' texts, and the
 text at the end of the path is what the functions read. So `1.50` stays `1.50`, and the size of
 what lies beside the path costs little.
 
@@ -38,7 +38,7 @@ _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,20}")
 _NUMBER: Final = re.compile(r"[+-]?[0-9]+(\.[0-9]*)?([eE][+-]?[0-9]+)?")
 _INTEGERS: Final = range(-(2**63), 2**63)
 
-_UNION_MEMBERS: Final = (
+_UNION_VARIANTS: Final = (
     ("null", pa.null(), None),
     ("bool", pa.bool_(), False),
     ("int", pa.int64(), 0),
@@ -47,10 +47,10 @@ _UNION_MEMBERS: Final = (
     ("array", pa.string(), ""),
     ("object", pa.string(), ""),
 )
-"""Name, type, and the placeholder for rows whose value belongs to another member."""
+"""Name, type, and the placeholder for rows whose value belongs to another element."""
 _NULL, _BOOL, _INT, _FLOAT, _STR, _ARRAY_TEXT, _OBJECT_TEXT = range(7)
 UNION: Final = pa.sparse_union(
-    [pa.field(name, kind, nullable=kind == pa.null()) for name, kind, _ in _UNION_MEMBERS]
+    [pa.field(name, kind, nullable=kind == pa.null()) for name, kind, _ in _UNION_VARIANTS]
 )
 
 
@@ -98,11 +98,11 @@ def text_at(document: str | None, path: Sequence[Step | None]) -> bytes | None:
         return None
     text: bytes | None = bytes(_ANY.decode(document)) if not path else document.strip().encode()
     for step in path:
-        text = _member(text, step)
+        text = _element(text, step)
     return text
 
 
-def _member(text: bytes | None, step: Step | None) -> bytes | None:
+def _element(text: bytes | None, step: Step | None) -> bytes | None:
     """Follow one step of a path. A string may also be an index; a number is never a key."""
     if not text or step is None:
         return None
@@ -110,8 +110,8 @@ def _member(text: bytes | None, step: Step | None) -> bytes | None:
     if text[:1] == b"{" and isinstance(step, str):
         found = _OBJECT.decode(text).get(step)
     elif text[:1] == b"[" and _INTEGER.fullmatch(str(step)):
-        members, index = _ARRAY.decode(text), int(step)
-        found = members[index] if -len(members) <= index < len(members) else None
+        elements, index = _ARRAY.decode(text), int(step)
+        found = elements[index] if -len(elements) <= index < len(elements) else None
     return None if found is None else bytes(found)
 
 
@@ -119,7 +119,7 @@ def _member(text: bytes | None, step: Step | None) -> bytes | None:
 
 
 def _value(text: bytes | None) -> tuple[int, Any]:
-    """The member of the union, and its value."""
+    """The element of the union, and its value."""
     if text is None or text == b"null":
         return _NULL, None
     match text[:1]:
@@ -170,7 +170,7 @@ def _json(text: bytes | None) -> str | None:
 def _array(text: bytes | None) -> list[str] | None:
     if not text or text[:1] != b"[":
         return None
-    return [bytes(member).decode() for member in _ARRAY.decode(text)]
+    return [bytes(variant).decode() for variant in _ARRAY.decode(text)]
 
 
 def _keys(text: bytes | None) -> list[str] | None:
@@ -178,8 +178,8 @@ def _keys(text: bytes | None) -> list[str] | None:
 
 
 def _length(text: bytes | None) -> int | None:
-    members = _keys(text) if text and text[:1] == b"{" else _array(text)
-    return None if members is None else len(members)
+    elements = _keys(text) if text and text[:1] == b"{" else _array(text)
+    return None if elements is None else len(elements)
 
 
 _READERS: Final[dict[str, tuple[Callable[[bytes | None], Any], DataType]]] = {
@@ -201,13 +201,15 @@ _READERS: Final[dict[str, tuple[Callable[[bytes | None], Any], DataType]]] = {
 
 
 def _union(values: Sequence[tuple[int, Any]]) -> Any:
-    """Build the union. Each member is a full column, padded in the rows of other members."""
-    members = [
-        pa.array([value if of == member else other for of, value in values], kind)
-        for member, (_, kind, other) in enumerate(_UNION_MEMBERS)
+    """Build the union. Each element is a full column, padded in the rows of other elements."""
+    elements = [
+        pa.array([value if of == variant else other for of, value in values], kind)
+        for variant, (_, kind, other) in enumerate(_UNION_VARIANTS)
     ]
-    codes = pa.array([member for member, _ in values], pa.int8())
-    return pa.UnionArray.from_buffers(UNION, len(values), [None, codes.buffers()[1]], 0, 0, members)
+    codes = pa.array([variant for variant, _ in values], pa.int8())
+    return pa.UnionArray.from_buffers(
+        UNION, len(values), [None, codes.buffers()[1]], 0, 0, elements
+    )
 
 
 def _union_texts(column: Any) -> Any:

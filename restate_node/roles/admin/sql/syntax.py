@@ -85,7 +85,7 @@ _SIGNS: Final = frozenset("+-")
 
 @dataclass(slots=True)
 class SyntaxNode:
-    """A token, or a pair of brackets (`case … end` is one) with what stands between."""
+    """A token, or a pair of brackets (`case … end` is one) with its content."""
 
     text: str
     before: str = ""

@@ -133,7 +133,7 @@ class RunLog(Protocol):
 
     @property
     def takes_pieces(self) -> bool:
-        """Whether all members of the cluster know large values."""
+        """Whether all nodes of the cluster know large values."""
         ...
 
     async def write_piece(self, piece: Piece, run: SendingRun) -> None:

@@ -278,7 +278,7 @@ class LeaderRequests:
         self._patches_waiting += 1
 
     def _patch_of(self, request: PatchState) -> wal.PatchState:
-        """The record, in a form that all members understand; raises RpcFailure.
+        """The record, in a form that all nodes understand; raises RpcFailure.
 
         The old form changes state at once, so it is for free keys only. An invocation that is in
         the log but not applied yet may still take the key: this gap ends with the upgrade.

@@ -79,7 +79,7 @@ class Term:
         self._client_sequence += 1
 
     def encode(self, envelope: wal.Envelope) -> bytes:
-        """The record, in a form that all members of the cluster understand."""
+        """The record, in a form that all nodes of the cluster understand."""
         return encode_record(envelope, self._limit.cluster_format())
 
     def _submit(

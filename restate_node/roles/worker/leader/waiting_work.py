@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 from restate_node.protocol.invocation.failure_tally import blame_of, shortened
 from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.flow.tree import Queue, Tree, read_ticket
-from restate_node.protocol.partition.invocation_groups import Group, Order, members
+from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_events import failure_of_pause
 from restate_node.protocol.partition.lifecycle import owner_of
@@ -178,8 +178,8 @@ def _groups(store: PartitionStore, stage: Stage) -> list[tuple[str, list[Group]]
 def _oldest(
     store: PartitionStore, groups: Sequence[Group], count: int = EXAMPLES_MAX
 ) -> list[RawInvocationId]:
-    found = members(store.summaries, groups, _OLDEST_FIRST)
-    return [member.invocation for member in islice(found, count)]
+    found = in_order(store.summaries, groups, _OLDEST_FIRST)
+    return [indexed.invocation for indexed in islice(found, count)]
 
 
 def _holder(store: PartitionStore, invocation: RawInvocationId) -> RawInvocationId | None:

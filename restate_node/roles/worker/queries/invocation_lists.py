@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.invocation_groups import (
     ALWAYS,
     Group,
+    Indexed,
     InvokedGroup,
-    Member,
     Order,
     Period,
     Traits,
+    in_order,
     index_entry_of,
-    members,
     one_of_each_key,
 )
 from restate_node.protocol.partition.invocation_index import InvocationIndex
@@ -45,9 +45,9 @@ from restate_node.types.introspection import (
 )
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 
-MEMBERS_AT_ONCE: Final = 16
+INVOCATIONS_AT_ONCE: Final = 16
 """The invocations read between two checks of the time. Most lists need fewer per partition."""
-MEMBERS_MAX: Final = 128
+INVOCATIONS_MAX: Final = 128
 """Invocations that one page looks at, each by a read of its own."""
 COST_BY_TIME: Final = 5
 """The cost of reading a row by time, relative to reading it by key."""
@@ -113,7 +113,7 @@ def _fitting(
 
 
 def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> bool:
-    """Whether members of this group may match the request."""
+    """Whether invocations of this group may match the request."""
     if request.service is not None and traits.service != request.service:
         return False
     if request.services is not None and traits.service not in request.services:
@@ -141,14 +141,14 @@ def _statuses(table: SqlTable, stage: Stage) -> tuple[str, ...]:
 
 
 def _expected(group: Group, request: ReadRows) -> float:
-    """Estimate how many members match, assuming that they were created at a steady rate."""
+    """Estimate how many invocations match, assuming that they were created at a steady rate."""
     created, end_ms = _created(group, request), group.newest_ms + 1
     wanted_ms = min(created.before_ms, end_ms) - max(created.from_ms, group.oldest_ms)
     return group.size * wanted_ms / (end_ms - group.oldest_ms)
 
 
 def _created(group: Group, request: ReadRows) -> Period:
-    """The period in which the matching members of a group may have been created."""
+    """The period in which the matching invocations of a group may have been created."""
     from_ms = request.created_from_ms
     if request.ended_from_ms is not None:
         from_ms = max(from_ms, request.ended_from_ms - group.longest_ms)
@@ -172,37 +172,41 @@ def _by_time(
     order = _ORDERS[request.reading]
     values = invocation_values if table is SYS_INVOCATION else status_values
     rows: list[list[Any]] = []
-    found = members(
+    found = in_order(
         view.store,
         groups,
         order,
-        _member(request.after),
+        _indexed(request.after),
         lambda group: _created(group, request) if order.by_creation else ALWAYS,
     )
-    for looked_at, member in enumerate(found, 1):
-        key = INVOCATION + member.invocation
+    for looked_at, indexed in enumerate(found, 1):
+        key = INVOCATION + indexed.invocation
         raw = view.store.get(key)
-        assert raw is not None, f"the index has {id_text(member.invocation)}, the table has not"
+        assert raw is not None, f"the index has {id_text(indexed.invocation)}, the table has not"
         row = values(view, key, raw, wanted)
         if row is not None and (request.statuses is None or row["status"] in request.statuses):
             rows.append(table.row(row, request.columns))
-        is_due = looked_at % MEMBERS_AT_ONCE == 0 and (looked_at >= MEMBERS_MAX or is_late())
-        is_through = request.through_ms is None or order.is_beyond(member.at_ms, request.through_ms)
+        is_due = looked_at % INVOCATIONS_AT_ONCE == 0 and (
+            looked_at >= INVOCATIONS_MAX or is_late()
+        )
+        is_through = request.through_ms is None or order.is_beyond(
+            indexed.at_ms, request.through_ms
+        )
         if (len(rows) >= request.rows_max and is_through) or is_due:
-            return Rows(rows, _position(member), request.reading)
+            return Rows(rows, _position(indexed), request.reading)
     return Rows(rows, None, request.reading)
 
 
-def _position(member: Member) -> bytes:
-    return POSITION + member.at_ms.to_bytes(_TIME_BYTES, "big") + member.invocation
+def _position(indexed: Indexed) -> bytes:
+    return POSITION + indexed.at_ms.to_bytes(_TIME_BYTES, "big") + indexed.invocation
 
 
-def _member(after: bytes) -> Member | None:
+def _indexed(after: bytes) -> Indexed | None:
     if not after:
         return None
     end = len(POSITION) + _TIME_BYTES
     at_ms = int.from_bytes(after[len(POSITION) : end], "big")
-    return Member(at_ms, RawInvocationId(after[end:]))
+    return Indexed(at_ms, RawInvocationId(after[end:]))
 
 
 def _one_of_each_key(
@@ -216,7 +220,7 @@ def _one_of_each_key(
     """Read group by group. `after` is the position in the first unfinished group."""
     values = invocation_values if table is SYS_INVOCATION else status_values
     rows: list[list[Any]] = []
-    last = _member(request.after) or Member(0, RawInvocationId(b""))
+    last = _indexed(request.after) or Indexed(0, RawInvocationId(b""))
     ended = [(g.number, t, g) for t, g in groups.items() if t.stage is Stage.COMPLETED]
     for number, traits, group in sorted(ended):
         if number < last.at_ms:
@@ -229,9 +233,11 @@ def _one_of_each_key(
             row = values(view, key, raw, wanted)
             assert row is not None, f"the index has {id_text(invocation)}, which is deleted"
             rows.append(table.row(row, request.columns))
-            is_due = len(rows) % MEMBERS_AT_ONCE == 0 and (len(rows) >= MEMBERS_MAX or is_late())
+            is_due = len(rows) % INVOCATIONS_AT_ONCE == 0 and (
+                len(rows) >= INVOCATIONS_MAX or is_late()
+            )
             if len(rows) >= request.rows_max or is_due:
-                return Rows(rows, _position(Member(number, invocation)), request.reading)
+                return Rows(rows, _position(Indexed(number, invocation)), request.reading)
     return Rows(rows, None, request.reading)
 
 
@@ -259,22 +265,22 @@ def _counted(
     for values, same in alike.items():
         row = dict(values)
         if not wanted.isdisjoint(_OLDEST):
-            oldest = next(members(view.store, same, _OLDEST_FIRST))
+            oldest = next(in_order(view.store, same, _OLDEST_FIRST))
             row |= {"created_at": oldest.at_ms, "id": id_text(oldest.invocation)}
         counted.append((row, sum(group.size for group in same)))
     return counted
 
 
 def _counted_runs(
-    view: View, traits: Traits, group: Group, runs: dict[str, list[Member]], wanted: Wanted
+    view: View, traits: Traits, group: Group, runs: dict[str, list[Indexed]], wanted: Wanted
 ) -> Iterator[tuple[dict[str, Any], int]]:
-    """Count an invoked group by status. Members that the invoker has not begun are ready."""
+    """Count an invoked group by status. Invocations that the invoker has not begun are ready."""
     for status, running in runs.items():
         yield _values(traits, status, min(running), wanted), len(running)
-    known = {member for running in runs.values() for member in running}
+    known = {indexed for running in runs.values() for indexed in running}
     if group.size > len(known):
-        others = members(view.store, [group], _OLDEST_FIRST)
-        oldest = next(member for member in others if member not in known)
+        others = in_order(view.store, [group], _OLDEST_FIRST)
+        oldest = next(indexed for indexed in others if indexed not in known)
         yield _values(traits, "ready", oldest, wanted), group.size - len(known)
 
 
@@ -289,8 +295,8 @@ def _counted_but_invoked(
     counted = _counted(view, table, ended, wanted - {"id"})
     assert counted is not None, "all these columns are counted"
     for traits, group in invoked:
-        for member in members(view.store, [group], _OLDEST_FIRST):
-            values = _values(traits, STAGES[traits.stage].text, member, wanted)
+        for indexed in in_order(view.store, [group], _OLDEST_FIRST):
+            values = _values(traits, STAGES[traits.stage].text, indexed, wanted)
             counted.append((values, 1))
     return counted
 
@@ -301,13 +307,13 @@ _COUNTING: Final = {
 }
 
 
-def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, list[Member]]]:
+def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, list[Indexed]]]:
     """The runs that the invoker has begun, by group and status."""
-    found: dict[Traits, dict[str, list[Member]]] = {}
+    found: dict[Traits, dict[str, list[Indexed]]] = {}
     runs = {run.invocation: run for run in view.invoker.begun()}
     for invocation, traits, created_at_ms in _creation_times(view, groups, set(runs)):
-        member, status = Member(created_at_ms, invocation), status_of_run(runs[invocation])
-        found.setdefault(traits, {}).setdefault(status, []).append(member)
+        indexed, status = Indexed(created_at_ms, invocation), status_of_run(runs[invocation])
+        found.setdefault(traits, {}).setdefault(status, []).append(indexed)
     return found
 
 
@@ -336,7 +342,7 @@ def _status(table: SqlTable, stage: Stage) -> str:
     return _statuses(table, stage)[0]
 
 
-def _values(traits: Traits, status: str, member: Member | None, wanted: Wanted) -> dict[str, Any]:
+def _values(traits: Traits, status: str, indexed: Indexed | None, wanted: Wanted) -> dict[str, Any]:
     result = "failure" if traits.has_failed else "success"
     values: dict[str, Any] = {
         "target_service_name": traits.service,
@@ -346,6 +352,6 @@ def _values(traits: Traits, status: str, member: Member | None, wanted: Wanted) 
         "completion_result": result if traits.stage is Stage.COMPLETED else None,
         "pinned_deployment_id": traits.deployment,
     }
-    if member is not None:
-        values |= {"created_at": member.at_ms, "id": id_text(member.invocation)}
+    if indexed is not None:
+        values |= {"created_at": indexed.at_ms, "id": id_text(indexed.invocation)}
     return {name: value for name, value in values.items() if name in wanted}

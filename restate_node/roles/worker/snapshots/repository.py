@@ -156,7 +156,7 @@ class ListedSnapshot:
 
 
 @dataclass(frozen=True, slots=True)
-class _Stored:
+class _StoredLatest:
     """`latest.json` as it was read."""
 
     latest: LatestSnapshot | None
@@ -489,7 +489,7 @@ class SnapshotRepository:
             raise NoSnapshot(partition)
         return stored.latest
 
-    async def _read_latest(self, partition: PartitionId) -> _Stored:
+    async def _read_latest(self, partition: PartitionId) -> _StoredLatest:
         """`latest.json`, checked, and the condition under which it may be replaced."""
         key = self._key(partition, LATEST_FILE)
         try:
@@ -497,7 +497,7 @@ class SnapshotRepository:
         except ValueError as error:  # It is too large.
             raise SnapshotCorrupt(partition, (str(error),)) from error
         if stored is None:
-            return _Stored(None, IfAbsent())
+            return _StoredLatest(None, IfAbsent())
         try:
             latest = decode_latest(stored.content)
         except CodecError as error:
@@ -508,7 +508,7 @@ class SnapshotRepository:
             raise ForeignSnapshot(partition, _owner_text(latest.owner), ours)
         if latest.owner.partition_id != partition:
             raise SnapshotCorrupt(partition, (f"{key}: is of {_owner_text(latest.owner)}",))
-        return _Stored(latest, IfMatches(stored.etag))
+        return _StoredLatest(latest, IfMatches(stored.etag))
 
     def _is_ours(self, owner: SnapshotOwner) -> bool:
         fingerprint = owner.cluster_fingerprint

@@ -96,7 +96,7 @@ class Application:
         elif not is_grpc(scope):
             await answer_page(send, await self._page(path, scope["method"]))
         elif path in self._handlers:
-            call = _Call(receive, send, self._body_timeout_s)
+            call = _GrpcCall(receive, send, self._body_timeout_s)
             await self._endpoints(scope, call.receive, call.send)
         else:
             await answer_status(send, StatusCode.UNIMPLEMENTED, f"unknown method {path}")
@@ -143,7 +143,7 @@ def _caller(scope: Scope) -> RequestSender:
     )
 
 
-class _Call:
+class _GrpcCall:
     """One gRPC call, between the server and connectrpc."""
 
     def __init__(self, receive: Receive, send: Send, timeout_s: float) -> None:

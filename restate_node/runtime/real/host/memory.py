@@ -7,7 +7,7 @@ used again.
 
 It also makes a heap for each thread, up to eight for each processor. Each heap reserves 64 MiB of
 addresses, which count against `ulimit -v`, and keeps what its thread has freed. Threads of queries
-and databases come and go, and mostly wait for each other, so two heaps do.
+and databases come and go, and usually wait for each other, so two heaps do.
 
 Called by `node.process_setup`.
 """

@@ -56,12 +56,12 @@ _FRAMING: Final = frozenset((b"connection", b"content-length", b"expect", b"tran
 _VERSIONS: Final = {b"0": "1.0", b"1": "1.1"}
 
 
-class _End(Enum):
+class _BodyEnd(Enum):
     END = "the body is complete"
 
 
-END: Final = _End.END
-Event: TypeAlias = ServerRequestHead | bytes | _End | BadRequest
+END: Final = _BodyEnd.END
+Event: TypeAlias = ServerRequestHead | bytes | _BodyEnd | BadRequest
 _Read: TypeAlias = Callable[[bytes, int, list[Event]], int | None]
 
 

@@ -58,7 +58,7 @@ def collector(world: World, host: Host, liveness: HandLiveness) -> ClusterStateC
 
 
 def test_every_member_is_alive_or_dead_after_the_first_round() -> None:
-    """Goal: status right after the start is complete, and a silent member is listed as dead.
+    """Goal: status right after the start is complete, and a silent node is listed as dead.
 
     Method: one node answers with a processor, one joined and is silent, one is given up by the
     failure detector.

@@ -41,7 +41,7 @@ REPLICATED = ProviderConfiguration(ProviderKind.REPLICATED, ReplicationProperty.
 
 @dataclass
 class Bench:
-    """One admin node of three members, with two partitions and the log 0."""
+    """One admin node among three nodes, with two partitions and the log 0."""
 
     service: ClusterCtrl
     bifrost: Bifrost
@@ -193,7 +193,7 @@ def test_chain_is_extended_and_sealed_by_hand() -> None:
         stranger.nodeset.add(id=9)
         request = messages.SealAndExtendChainRequest(log_id=0, extension=stranger)
         code, message = await refusal(service.seal_and_extend_chain(request))
-        assert code is StatusCode.INVALID_ARGUMENT and "N9 is not a member" in message
+        assert code is StatusCode.INVALID_ARGUMENT and "N9 is not in the cluster" in message
         forced = messages.SealChainRequest(log_id=0, tail_lsn=1)
         code, message = await refusal(service.seal_chain(forced))
         assert code is StatusCode.FAILED_PRECONDITION and "cannot end at LSN 1" in message

@@ -82,7 +82,7 @@ async def test_other_versions_of_the_api(bench: Bench, version: int) -> None:
 
 
 async def test_pages_of_others_change_nothing(bench: Bench) -> None:
-    """Goal: a page that somebody visits has no effect, in any version of the API. How: as a browser
+    """Goal: a page that a user visits has no effect, in any version of the API. How: as a browser
     sends it from a foreign page and from a page of this node.
     """
     for path in ("/deployments", "/v3/deployments"):
@@ -93,7 +93,7 @@ async def test_pages_of_others_change_nothing(bench: Bench) -> None:
 
 
 async def test_cluster_health(bench: Bench) -> None:
-    """Goal: the members of the metadata cluster; 503 before there is one."""
+    """Goal: the nodes of the metadata cluster; 503 before there is one."""
     (await bench.call("GET", "/cluster-health")).refused(503)
     standby = member(2)
     voting = replace(member(1), metadata_server_state=MetadataServerState.MEMBER)

@@ -9,7 +9,7 @@ import pytest
 
 from restate_node.protocol.partition.invocation_groups import Order
 from restate_node.roles.admin.sql.partition_scans import SortedScan
-from restate_node.roles.worker.queries.invocation_lists import MEMBERS_MAX
+from restate_node.roles.worker.queries.invocation_lists import INVOCATIONS_MAX
 from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.wire.rpc_catalog import encode
@@ -43,7 +43,7 @@ class Leaders:
         if read.through_ms is not None:
             order = Order(read.reading is Reading.NEWEST_FIRST)
             stop = max(stop, sum(not order.is_beyond(at, read.through_ms) for at in times) + 1)
-        stop = min(stop, start + MEMBERS_MAX)
+        stop = min(stop, start + INVOCATIONS_MAX)
         after = b"%d" % stop if stop <= len(times) else None
         return Rows([[at_ms] for at_ms in times[start:stop]], after, read.reading)
 
@@ -84,7 +84,7 @@ async def test_rows_of_the_same_millisecond_come_in_the_first_portion() -> None:
 
 async def test_ties_are_read_only_if_the_reader_needs_them() -> None:
     """Goal: a sort by one key is short also if all rows have one time. Method: count the rows."""
-    for with_ties, count in ((False, MEMBERS_MAX), (True, 200)):
+    for with_ties, count in ((False, INVOCATIONS_MAX), (True, 200)):
         scan = Leaders([[7] * 200, [6]], {0: 7, 1: 6}).scan(Reading.NEWEST_FIRST, with_ties)
         rows = await scan.next_rows()
         assert rows is not None and rows.count([7]) == count

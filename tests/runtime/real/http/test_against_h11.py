@@ -72,7 +72,7 @@ def valid_request(rng: Random) -> bytes:
 
 
 def damaged(data: bytes, rng: Random) -> bytes:
-    """One change, mostly at the end of a line, where parsers differ."""
+    """One change, usually at the end of a line, where parsers differ."""
     if rng.random() < 0.2:
         return data.replace(b"\r\n", b"\r\n%b\r\n" % rng.choice(FRAMING), 1)
     ends = [found.start() for found in re.finditer(rb"[\r\n]", data)]

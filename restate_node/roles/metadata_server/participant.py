@@ -1,4 +1,4 @@
-"""What a metadata server is to the Raft group that holds the cluster's metadata: a member, or a
+"""What a metadata server is to the Raft group that holds the cluster's metadata: a voter, or a
 standby that may become one. It owns the storage and the replica.
 
                       found                            (first node)
@@ -8,16 +8,16 @@ standby that may become one. It owns the storage and the replica.
              v                   removed             v  | provisioning, or by order
           STANDBY <----------------------------------+--+
 
-Founding is one durable batch: the mark, the first members, and the entry that writes the first
+Founding is one durable batch: the mark, the first voters, and the entry that writes the first
 nodes configuration. A storage that has ever taken part in a cluster founds none, and neither does
 a blank one on a node that knows of a cluster.
 
 Applied values go into this node's metadata cache at once, so that new versions spread with the next
-frames. At the start, the stored state fills the cache with the addresses of the other members: the
+frames. At the start, the stored state fills the cache with the addresses of the other voters: the
 server needs them to elect a leader.
 
 A storage that is an older copy of itself (`cluster.store_generations`) takes no part in the group.
-The node goes on as a client of the other members, until an operator lets it rejoin with a new one.
+The node goes on as a client of the other voters, until an operator lets it rejoin with a new one.
 
 `keeper` moves it between these phases, and `service` adds the answers to requests.
 """
@@ -39,7 +39,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.metadata_kv import encode_command
 from restate_node.protocol.raft.ready import RestoredState
-from restate_node.protocol.raft.recovery import stored_members
+from restate_node.protocol.raft.recovery import stored_voters
 from restate_node.roles.metadata_server.raft_transport import RaftTransport
 from restate_node.roles.metadata_server.recovery import (
     RecoveryPlan,
@@ -91,10 +91,10 @@ from restate_node.types.raft import (
     EntryKind,
     HardState,
     Index,
-    Members,
     Snapshot,
     SnapshotMeta,
     Term,
+    Voters,
 )
 from restate_node.types.steps import Steps
 from restate_node.types.timestamps import hlc
@@ -110,7 +110,7 @@ class WrongStorage(Exception):
     """The data directory belongs to another node. This process must not start."""
 
 
-class Member:
+class Participant:
     """One per node with the role. `open`, then `hand_over` and `close` when the node stops."""
 
     def __init__(
@@ -156,7 +156,7 @@ class Member:
         self._last_applied: dict[MetadataKind, bytes] = {}
         self._in_flight = asyncio.Semaphore(options.request_queue_length)
         self.changed = asyncio.Event()
-        """Set when the leader or the members may have changed."""
+        """Set when the leader or the voters may have changed."""
 
     # ------------------------------------------------------------ life
 
@@ -211,7 +211,7 @@ class Member:
             self.fabric,
             self.cache,
             self._tasks,
-            lambda: replica.members,
+            lambda: replica.voters,
             replica.receive,
             self._leave_behind,
             self.is_current,
@@ -262,7 +262,7 @@ class Member:
             if self._is_in_cluster:
                 return MetadataServerPhase.STANDBY
             return MetadataServerPhase.AWAITING_PROVISIONING
-        if self.replica.is_member and not self.replica.is_retired:
+        if self.replica.is_voter and not self.replica.is_retired:
             return MetadataServerPhase.MEMBER
         return MetadataServerPhase.STANDBY
 
@@ -285,8 +285,8 @@ class Member:
             phase=self.phase,
             storage=self.storage_id,
             leader=raft.leader,
-            members_version=raft.members.version,
-            members=raft.members.created_at_millis,
+            voters_version=raft.voters.version,
+            voters=raft.voters.created_at_millis,
             term=raft.term,
             applied=raft.applied,
             committed=raft.committed,
@@ -297,7 +297,7 @@ class Member:
         )
 
     def leader_hint(self) -> LeaderHint | None:
-        """The leader. If a standby knows no leader, it returns any member from the cache."""
+        """The leader. If a standby knows no leader, it returns any voter from the cache."""
         leader = None if self.replica is None else self.replica.leader
         if leader is not None:
             return self.hint(leader)
@@ -393,8 +393,8 @@ class Member:
         logger.error("metadata server does not vote", reason=reason)
 
     def _refuse_older_copy(self, me: PlainNodeId, restored: RestoredState) -> None:
-        """Raises CorruptMetadata if the storage knows no other member: the node would not start."""
-        if set(stored_members(restored).created_at_millis) == {me}:
+        """Raises CorruptMetadata if the storage knows no other voter: the node would not start."""
+        if set(stored_voters(restored).created_at_millis) == {me}:
             raise CorruptMetadata(self._older_copy_text())
         self._refuse(self._older_copy_text())
         decided = replayed(restored, restored.hard_state.commit)
@@ -407,10 +407,10 @@ class Member:
     # ------------------------------------------------------------ recovery
 
     async def recovery_standing(self) -> RecoveryStanding:
-        """Whether the group may be continued from this member. Raises RecoveryRefused."""
+        """Whether the group may be continued from this voter. Raises RecoveryRefused."""
         replica = self.replica
-        if replica is None or not replica.is_member:
-            raise RecoveryRefused("this node is not a member of the metadata cluster")
+        if replica is None or not replica.is_voter:
+            raise RecoveryRefused("this node is not a voter")
         return await standing_of(replica.me, replica.status, self.fabric)
 
     def plan_recovery(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
@@ -421,11 +421,11 @@ class Member:
         restored = self._storage.load().raft
         now = self.clock.unix_ms()
         me, newest = self._mark.node, newest_copies(self.cache, copies)
-        assert me is not None, "a member knows who it is"
+        assert me is not None, "a voter knows who it is"
         return plan_recovery(me, self.storage_id, restored, newest, now, hlc(now))
 
     async def recover(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
-        """Make this member the only one. Raises RecoveryRefused, StoreError.
+        """Make this voter the only one. Raises RecoveryRefused, StoreError.
 
         Runs to its end even if the caller leaves. After a crash the group is the former one or the
         recovered one.
@@ -437,8 +437,8 @@ class Member:
 
     async def _recover(self, copies: Mapping[MetadataKind, bytes]) -> RecoveryPlan:
         async with self._founding:
-            if self.replica is None or not self.replica.is_member:
-                raise RecoveryRefused("this node is not a member of the metadata cluster")
+            if self.replica is None or not self.replica.is_voter:
+                raise RecoveryRefused("this node is not a voter")
             assert self._storage is not None
             await self._stop_replica()
             try:
@@ -457,7 +457,7 @@ class Member:
         reply(None)
 
     def _leave_behind(self, recovered_at_millis: int) -> None:
-        """Another member recovered the group at that time. If ours is older, stop serving it."""
+        """Another voter recovered the group at that time. If ours is older, stop serving it."""
         name = "leave the metadata group that was given up"
         self._tasks.spawn(TaskKind.METADATA_SERVER, name, self._left_behind(recovered_at_millis))
 
@@ -474,9 +474,9 @@ class Member:
             await self._storage.write_mark(self._mark)
 
     def _is_older(self, recovered_at_millis: int) -> bool:
-        if self.replica is None or not len(self.replica.members):
+        if self.replica is None or not len(self.replica.voters):
             return False
-        return self.replica.members.recovered_at_millis < recovered_at_millis
+        return self.replica.voters.recovered_at_millis < recovered_at_millis
 
     # ------------------------------------------------------------ founding
 
@@ -487,10 +487,10 @@ class Member:
             return found
         identity = ClusterIdentity(command.cluster_name, command.fingerprint)
         mark = StorageMark(self._mark.created_at_millis, found, identity)
-        members = Members(Version(1), {found: mark.created_at_millis})
+        voters = Voters(Version(1), {found: mark.created_at_millis})
         entry = Entry(Index(1), Term(1), EntryKind.NORMAL, encode_command(command))
         hard_state = HardState(Term(1), found, Index(1))
-        snapshot = Snapshot(SnapshotMeta(members=members))
+        snapshot = Snapshot(SnapshotMeta(voters=voters))
         await self._generations.record(DIRECTORY, 1)
         await self._storage.found(mark, snapshot, hard_state, entry)
         self._mark = mark
@@ -533,7 +533,7 @@ def _undecided_generations(restored: RestoredState) -> dict[PlainNodeId, int]:
         return {}
     value = replayed(restored).get(NODES_CONFIGURATION_KEY)
     try:
-        members = () if value is None else decode_nodes_configuration(value.data).members()
+        voters = () if value is None else decode_nodes_configuration(value.data).all_nodes()
     except CodecError:
         return {}
-    return {member.id: member.stores_generation for member in members}
+    return {voter.id: voter.stores_generation for voter in voters}
