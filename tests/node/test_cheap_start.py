@@ -24,6 +24,11 @@ def test_hiding_rich_is_needed_and_harmless() -> None:
     )
 
 
+def test_a_node_starts_without_the_admin_api() -> None:
+    """Goal: an embedded node without a page never loads it. Method: a new interpreter."""
+    assert holds("import restate_node.node.embedded.process; assert 'starlette' not in sys.modules")
+
+
 def test_sources_without_a_common_key_need_no_merge() -> None:
     """Goal: pydantic-settings would give the same. Method: repeat one key, so that it merges."""
     file = {"roles": ["worker"], "admin.bind-port": 1, "unknown": 2}

@@ -1,5 +1,6 @@
 """Serves `restatectl deployments` and `invocations export`, which know only the fabric port. The
-messages carry the JSON of the admin API.
+messages carry the JSON of the admin API. Its modules load starlette, so a node imports them only
+when it needs them.
 """
 
 from __future__ import annotations
@@ -12,9 +13,6 @@ import msgspec
 from restate_node.roles.admin.registry import DeploymentChange, SchemaRegistry
 from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
 from restate_node.roles.admin.replay.uses import deployment_uses
-from restate_node.roles.admin.rest.deployments import RegisterDeployment, changing, checked_address
-from restate_node.roles.admin.rest.exchange import RequestRefused
-from restate_node.roles.admin.rest.replays import address_of_code
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.replay_documents import (
     CheckDeployment,
@@ -60,15 +58,19 @@ class DeploymentService:
         return await _answer(self._checks.export(request.invocation))
 
     async def _check(self, wanted: CheckDeployment) -> CheckPage:
+        from restate_node.roles.admin.rest.replays import address_of_code
+
         return await self._checks.check(address_of_code(self._checks, wanted), wanted)
 
     async def _point(self, request: PointRequest) -> bytes:
+        from restate_node.roles.admin.rest import deployments as rest
+
         known = self._checks.deployment(request.deployment)
         change = DeploymentChange(
-            uri=checked_address(RegisterDeployment(request.uri)).uri,
+            uri=rest.checked_address(rest.RegisterDeployment(request.uri)).uri,
             use_http_11=request.use_http_11 if request.HasField("use_http_11") else None,
         )
-        await changing(self._registry.update(known.id, change))
+        await rest.changing(self._registry.update(known.id, change))
         return b""
 
 
@@ -80,6 +82,8 @@ def _body(json: bytes, shape: type[Body]) -> Body:
 
 
 async def _answer(asked: Awaitable[bytes | msgspec.Struct]) -> Answer:
+    from restate_node.roles.admin.rest.exchange import RequestRefused
+
     try:
         with refusing():
             result = await asked
