@@ -7,8 +7,14 @@ import gc
 import logging
 import os
 import signal
+import socket
+import subprocess
 import sys
 import threading
+from contextlib import suppress
+from pathlib import Path
+
+import restate
 
 import restate_node
 from tests.embedding import tally_app as handlers
@@ -61,6 +67,35 @@ def forking(directory: str) -> None:
     if os.fork() != 0:
         print("parent", node.client.object_call(handlers.add, "forked", "parent"), flush=True)
     threading.Event().wait()
+
+
+def moving(directory: str) -> None:
+    """Needs namespaces of its own: it changes the name of the host, and the disk."""
+    from restate_node.embedding import EmbeddingError  # `plain` looks at what these import.
+    from tests.embedding.embedded_nodes import node_has_ended
+
+    disk = Path(directory)
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m,mode=700", "none", disk], check=True)
+
+    def add_on(host: str) -> None:
+        socket.sethostname(host)
+        try:
+            with restate_node.embedded(new_app(), disk) as node:
+                print(host, node.client.object_call(handlers.add, "moved", host), flush=True)
+        except (EmbeddingError, restate.HttpError) as error:
+            print(host, error, flush=True)
+        asyncio.run(node_has_ended(disk))
+
+    add_on("first")
+    with suppress(OSError), (disk / "filler").open("wb") as filler:
+        while filler.write(bytes(1 << 20)):
+            pass
+    add_on("full")
+    (disk / "filler").unlink()
+    add_on("second")
+    subprocess.run(["mount", "-o", "remount,bind,ro", disk], check=True)
+    add_on("read-only")
 
 
 if __name__ == "__main__":

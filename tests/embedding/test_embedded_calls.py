@@ -16,6 +16,7 @@ import restate
 import restate_node
 from restate_node.embedding import EmbeddingError
 from tests.embedding import tally_app as handlers
+from tests.embedding.embedded_nodes import END_S_MAX
 from tests.embedding.tally_app import gates, new_app
 from tests.waiting import until
 
@@ -50,23 +51,27 @@ async def test_calls_work_without_a_port(directory: Path, caplog: pytest.LogCapt
         await client.service_call(handlers.say, "late")
 
 
-async def test_open_calls_outlast_the_node(directory: Path) -> None:
-    """Goal: no second execution. Method: kill the node under a waiting workflow call, and under a
+@pytest.mark.parametrize(
+    "number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)], ids=str
+)
+async def test_open_calls_outlast_the_node(directory: Path, number: int) -> None:
+    """Goal: no second execution. Method: end the node under a waiting workflow call, and under a
     call whose handler keeps no outcome. Both get their results, and each has counted once.
     """
+    gates.pop("killed", None)
     async with restate_node.embedded(new_app(), directory) as node, asyncio.TaskGroup() as group:
         client, first_pid = node.client, node.pid
         call = group.create_task(client.service_call(handlers.gated, "killed"))
         workflow = group.create_task(client.workflow_call(handlers.run, "w", "item"))
         await until(lambda: "killed" in gates)
         await until(lambda: client.object_call(handlers.items, "w", None))
-        os.kill(first_pid, signal.SIGKILL)
+        os.kill(first_pid, number)
+        await until(lambda: node.pid != first_pid, END_S_MAX)
         gates["killed"].set()
         await client.workflow_call(handlers.decide, "w", "yes")
         assert (await call, await workflow) == (1, "yes")
         assert await client.object_call(handlers.items, "killed", None) == ["killed"]
         assert await client.object_call(handlers.items, "w", None) == ["item"]
-        assert node.pid != first_pid
         with pytest.raises(restate.HttpError, match="409"):
             await client.workflow_call(handlers.run, "w", "item")
 

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
+import subprocess
+import sys
 from asyncio.subprocess import PIPE, Process
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
+import restate
 
 import restate_node
+from restate_node.embedding import EmbeddingError
 from tests.embedding import tally_app as handlers
-from tests.embedding.embedded_nodes import END_S_MAX, node_has_ended, output_of, running
+from tests.embedding.embedded_nodes import END_S_MAX, ROOT, node_has_ended, output_of, running
 from tests.embedding.tally_app import gates, new_app
 from tests.waiting import until
 
@@ -70,6 +77,20 @@ async def test_signals_end_a_script_in_order(directory: Path, number: int) -> No
         assert await node.client.object_call(handlers.items, "signalled", None) == ["signalled"]
 
 
+@pytest.mark.slow
+@pytest.mark.skipif("os.system('unshare -rmu true') != 0", reason="needs user namespaces")
+def test_other_hosts_and_bad_disks(tmp_path: Path) -> None:
+    """Goal: the data does not depend on the host's name, and a full or read-only disk gives one
+    error. Method: four starts in a container's kind of namespaces, each under another name.
+    """
+    apart = ["unshare", "--map-root-user", "--mount", "--uts"]
+    command = [*apart, sys.executable, *SCRIPT, "moving", str(tmp_path / "disk")]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=4 * END_S_MAX)
+    lines = "first 1", "full HTTP 503.*", "second 2", "read-only cannot .*Read-only file system.*"
+    assert re.fullmatch("\n".join(lines), done.stdout.strip()), done
+    assert "the disk of this node is full" in done.stderr
+
+
 async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
     """Goal: the others go on. Method: calls beside a process whose loop is blocked. All but one are
     answered, and the last one after that process was killed.
@@ -83,3 +104,22 @@ async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
                 await until(lambda: sum(not call.done() for call in calls) <= 1)
             assert sum(not call.done() for call in calls) == 1
         assert set(await asyncio.gather(*calls)) == {os.getpid()}
+
+
+def test_the_blocking_form_serves_threads(directory: Path) -> None:
+    """Goal: it suits the threads of Django and Flask. Method: calls from eight threads, a failure,
+    a wait with a limit, and a call after the end.
+    """
+    with restate_node.embedded(new_app(), directory) as node, ThreadPoolExecutor(8) as threads:
+        counts = threads.map(partial(node.client.object_call, handlers.add, "k"), "abcdefgh")
+        assert sorted(counts) == list(range(1, 9))
+        with pytest.raises(restate.HttpError, match="422"):
+            node.client.service_call(handlers.say, "no")
+        node.client.workflow_send(handlers.run, "w", "item")
+        with pytest.raises(TimeoutError):
+            node.idle(timeout_s=0.2)
+        node.client.workflow_send(handlers.decide, "w", "yes")
+        node.idle(END_S_MAX)
+        assert node.request("GET", "/restate/workflow/Approval/w/output") == "yes"
+    with pytest.raises(EmbeddingError, match="the node is closed"):
+        node.idle()
