@@ -25,14 +25,19 @@ def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Chec
 
 
 async def pause_misfits(
-    node: Node, deployment: str, transport: ServiceTransport | None = None
+    node: Node,
+    deployment: str,
+    transport: ServiceTransport | None = None,
+    program: str = "restatectl",
 ) -> list[str]:
     """Check the open invocations of a deployment against its code, and pause those that do not
     fit. Returns one line for each kind, with the command that helps. Raises CheckRefused.
 
     A pause ends the attempt at once. So a caller can keep attempts from the new code until this
-    returns, and pass a `transport` that reaches the code meanwhile.
+    returns, and pass a `transport` that reaches the code meanwhile. `program` is `restatectl` with
+    the flags that reach this node.
     """
     controls = InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
     with refusing():
-        return await misfits.pause_misfits(replay_checks(node, transport), controls, deployment)
+        checks = replay_checks(node, transport)
+        return await misfits.pause_misfits(checks, controls, deployment, program)

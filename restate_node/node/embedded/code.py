@@ -13,22 +13,31 @@ Invariant: no attempt reaches code before that is registered and checked.
 from __future__ import annotations
 
 import asyncio
+import shlex
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
+import structlog
 from xxhash import xxh3_64_hexdigest
 
 from restate_node.node.node import Node
+from restate_node.node.replays import pause_misfits
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.admin.discovery import DeploymentAddress, discover
 from restate_node.roles.admin.registry import Registration, SchemaRegistry
+from restate_node.roles.admin.replay.checks import CheckRefused
+from restate_node.runtime.ports import StoreError
 from restate_node.runtime.real.link.connection import LinkConnection
 from restate_node.runtime.real.link.transport import LinkTransport
 from restate_node.runtime.request_identity import RequestSigner
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
+from restate_node.runtime.tasks import TaskKind
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.embedding import APPLICATION_URI, Joining
+from restate_node.types.execution.schema import Deployment
+
+logger = structlog.get_logger(__name__)
 
 ADDRESS: Final = DeploymentAddress(APPLICATION_URI, use_http_11=False, additional_headers={})
 CODE_FILE: Final = ".code"
@@ -57,8 +66,20 @@ class _Offer:
 
     link: LinkConnection
     began_ns: int
-    services: frozenset[str]
+    found: Deployment
     code: Code
+
+    @property
+    def services(self) -> set[str]:
+        return set(self.found.services)
+
+
+@dataclass(frozen=True, slots=True)
+class _Check:
+    """Replays open invocations in one process, while all attempts wait."""
+
+    link: LinkConnection
+    task: asyncio.Task[None]
 
 
 class WithApplication:
@@ -88,15 +109,21 @@ class RunningCode:
         self._signer = signer
         self._offers: dict[LinkConnection, _Offer] = {}
         self._registered = self._read_registered()
+        self._check: _Check | None = None
         self._choosing = asyncio.Lock()
 
+    @property
+    def is_checking(self) -> bool:
+        """Whether a check runs, which may pause or resume invocations."""
+        return self._check is not None
+
     async def add(self, link: LinkConnection, joining: Joining) -> None:
-        """Let a process run handlers, unless newer code does. Raises OtherApplication, and what
-        `SchemaRegistry.register` raises.
+        """Let a process run handlers, unless newer code does. Raises OtherApplication, StoreError,
+        and what `SchemaRegistry.register` raises.
         """
         found = await discover(LinkTransport(self._signer, [link]), ADDRESS)
         code = Code(xxh3_64_hexdigest(repr(found).encode()), joining.sources)
-        offer = _Offer(link, joining.began_ns, frozenset(found.services), code)
+        offer = _Offer(link, joining.began_ns, found, code)
         for other in self._offers.values():
             if other.link.is_open and other.services and other.services.isdisjoint(offer.services):
                 raise OtherApplication(
@@ -109,37 +136,69 @@ class RunningCode:
     async def remove(self, link: LinkConnection) -> None:
         """Give the process no further attempts. Raises as `add` does, for older code."""
         if self._offers.pop(link, None) is not None:
+            if self._check is not None and self._check.link is link:
+                self._forget_registered()
             self._use_registered()
             await self._choose()
 
     async def _choose(self) -> None:
         async with self._choosing:
-            linked = (offer for offer in self._offers.values() if offer.link.is_open)
-            newest = max(linked, key=lambda offer: offer.began_ns, default=None)
-            if newest is not None and not self._is_registered(newest.code):
-                self._registered = None
-                self._use_registered()
+            while (newest := self._newest()) is not None and not self._is_registered(newest.code):
+                self._forget_registered()
                 await self._register(newest)
             self._use_registered()
 
+    def _newest(self) -> _Offer | None:
+        linked = (offer for offer in self._offers.values() if offer.link.is_open)
+        return max(linked, key=lambda offer: offer.began_ns, default=None)
+
+    def _deployment(self) -> Deployment | None:
+        return deployment_at(self._node.cache.schema.value, APPLICATION_URI)
+
     def _is_registered(self, code: Code) -> bool:
-        has_deployment = deployment_at(self._node.cache.schema.value, APPLICATION_URI) is not None
-        return (
-            has_deployment and self._registered is not None and self._registered.agrees_with(code)
-        )
+        registered = self._deployment() and self._registered
+        return registered is not None and registered.agrees_with(code)
 
     def _use_registered(self) -> None:
-        offers = self._offers.values()
+        offers = () if self.is_checking else self._offers.values()
         self._attempts.use([offer.link for offer in offers if self._is_registered(offer.code)])
 
+    def _forget_registered(self) -> None:
+        if self._check is not None:
+            self._check.task.cancel()
+        self._registered = self._check = None
+        self._use_registered()
+
     async def _register(self, offer: _Offer) -> None:
-        """The file is written last, so a start after a crash repeats the rest."""
-        node, direct = self._node, LinkTransport(self._signer, [offer.link])
+        """Asks the process nothing, so one that is blocked or killed holds up no other. It does not
+        wait for the check either: that may be long, and runs its handlers.
+        """
+        node, former = self._node, self._deployment()
         node.ports.disk.write_file(CODE_FILE, b"")
-        registry = SchemaRegistry(node.cache, node.client, direct, node.clock, node.ports.stream())
-        await registry.register(Registration(address=ADDRESS, force=True))
-        node.ports.disk.write_file(CODE_FILE, msgspec.json.encode(offer.code))
-        self._registered = offer.code
+        rng = node.ports.stream()
+        registry = SchemaRegistry(node.cache, node.client, self._attempts, node.clock, rng)
+        await registry.store(offer.found, Registration(address=ADDRESS, force=True))
+        if offer.link in self._offers:
+            task = node.tasks.spawn(TaskKind.BACKGROUND, "check", self._admit(offer, former))
+            self._registered, self._check = offer.code, _Check(offer.link, task)
+
+    async def _admit(self, offer: _Offer, former: Deployment | None) -> None:
+        """Check open invocations, and then let attempts go on. The file is written last, so a start
+        after a crash repeats registration and check.
+        """
+        direct = LinkTransport(self._signer, [offer.link])
+        program = shlex.join(["restatectl", "--data-dir", self._node.options.base_dir])
+        try:
+            if former is not None:
+                for line in await pause_misfits(self._node, former.id, direct, program):
+                    logger.warning("the code has changed", result=line)
+            self._node.ports.disk.write_file(CODE_FILE, msgspec.json.encode(offer.code))
+        except (CheckRefused, StoreError) as error:
+            logger.warning("changed code is checked again at the next start", reason=str(error))
+        finally:
+            if self._check is not None and self._check.task is asyncio.current_task():
+                self._check = None
+                self._use_registered()
 
     def _read_registered(self) -> Code | None:
         try:

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from restate_node.node.embedded.code import RunningCode
 from restate_node.node.node import Node
 from restate_node.protocol.partition.outbox_table import messages_from
 from restate_node.protocol.partition.stages import Stage
@@ -21,10 +22,13 @@ LOOK_S: Final = 0.025
 AT_REST: Final = (Stage.COMPLETED, Stage.PAUSED)
 
 
-async def until_idle(node: Node, is_wanted: Callable[[], bool]) -> None:
+async def until_idle(node: Node, code: RunningCode, is_wanted: Callable[[], bool]) -> None:
     """Return when all invocations are completed or paused, or when the caller has left."""
     before = None
-    while is_wanted() and ((now := _idle_at(node)) is None or now != before):
+    while is_wanted():
+        now = None if code.is_checking else _idle_at(node)
+        if now is not None and now == before:
+            return
         before = now
         await asyncio.sleep(LOOK_S)
 

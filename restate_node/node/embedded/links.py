@@ -125,7 +125,7 @@ class Links:
         elif path == embedding.LEAVE:
             self._spawn("leave", self._leave(link, stream))
         elif path == embedding.IDLE:
-            self._spawn("idle", self._answer_idle(serving.node, stream))
+            self._spawn("idle", self._answer_idle(serving, stream))
         else:
             self._spawn("call", self._call(serving, stream))
 
@@ -197,8 +197,8 @@ class Links:
 
     # ------------------------------------------------------------ calls
 
-    async def _answer_idle(self, node: Node, stream: LinkStream) -> None:
-        await until_idle(node, lambda: not stream.is_over)
+    async def _answer_idle(self, serving: Serving, stream: LinkStream) -> None:
+        await until_idle(serving.node, serving.code, lambda: not stream.is_over)
         respond(stream, 200)
 
     async def _call(self, serving: Serving, stream: LinkStream) -> None:

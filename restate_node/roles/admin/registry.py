@@ -129,7 +129,10 @@ class SchemaRegistry:
             known = deployment_at(stored, uri)
             if known is not None:
                 return await self._unchanged(stored, known, wanted)
-        found = await discover(self._transport, wanted.address)
+        return await self.store(await discover(self._transport, wanted.address), wanted)
+
+    async def store(self, found: Deployment, wanted: Registration) -> Registered:
+        """The second half of `register`, for what `discover` has returned."""
         now_ms = self._clock.unix_ms()
         number = ulid(now_ms, self._rng.getrandbits(_ULID_RANDOM_BITS))
         found = replace(

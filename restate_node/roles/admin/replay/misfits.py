@@ -33,8 +33,12 @@ LINES_MAX: Final = 10
 PAUSES_AT_ONCE: Final = 32
 
 
-async def pause_misfits(checks: Checks, controls: InvocationControl, deployment: str) -> list[str]:
-    """Returns one line for each kind of misfit, with the command that helps. Raises as `Checks`."""
+async def pause_misfits(
+    checks: Checks, controls: InvocationControl, deployment: str, program: str = "restatectl"
+) -> list[str]:
+    """Returns one line for each kind of misfit, with the command that helps, which begins with
+    `program`. Raises as `Checks`.
+    """
     address = address_of_deployment(checks.deployment(deployment))
     report, wanted, resumed = CheckReport(), CheckDeployment(source=deployment), 0
 
@@ -51,7 +55,7 @@ async def pause_misfits(checks: Checks, controls: InvocationControl, deployment:
                 await _pause(controls, group.ids)
             report.add_misfits(replace(group, ids=group.ids[:IDS_MAX]))
         if page.next is None:
-            return _lines(report.page().misfits, resumed)
+            return _lines(report.page().misfits, resumed, program)
         wanted = replace(wanted, after=page.next)
 
 
@@ -61,34 +65,34 @@ async def _pause(controls: InvocationControl, ids: Sequence[str]) -> None:
         await asyncio.gather(*map(controls.control, requests[start : start + PAUSES_AT_ONCE]))
 
 
-def _lines(groups: Sequence[MisfitGroup], resumed: int) -> list[str]:
-    lines = [visible(_line(group)) for group in groups[:LINES_MAX]]
+def _lines(groups: Sequence[MisfitGroup], resumed: int, program: str) -> list[str]:
+    lines = [visible(_line(group, program)) for group in groups[:LINES_MAX]]
     if len(groups) > LINES_MAX:
         more = counted(len(groups) - LINES_MAX, "more kind")
-        lines.append(f"{more} of misfit: restatectl deployments check {groups[0].deployment}")
+        lines.append(f"{more} of misfit: {program} deployments check {groups[0].deployment}")
     if resumed:
         lines.append(f"resumed {counted(resumed, 'invocation')} that the code fits again")
     return lines
 
 
-def _line(group: MisfitGroup) -> str:
+def _line(group: MisfitGroup, program: str) -> str:
     misfit = group.misfit
     is_explained = misfit.cause is MisfitCause.DIFFERS or not misfit.detail
     reason = str(misfit) if is_explained else f"{misfit} ({misfit.detail})"
     if not misfit.cause.is_certain:
-        again = f"restatectl deployments check {group.deployment}"
+        again = f"{program} deployments check {group.deployment}"
         return f"{group.handler}: {group.counted} not checked: {reason}. Try again: {again}"
     what = f"paused {group.counted}" if group.subject == "open" else f"{group.counted} cannot run"
-    return f"{group.handler}: {what}: {reason}. Undo the change, or: {_remedy(group)}"
+    return f"{group.handler}: {what}: {reason}. Undo the change, or: {program} {_remedy(group)}"
 
 
 def _remedy(group: MisfitGroup) -> str:
     if group.subject == "schedule":
-        return f"restatectl schedules delete {group.ids[0]}"
+        return f"schedules delete {group.ids[0]}"
     if group.count <= IDS_MAX:
-        return f"restatectl invocations kill {' '.join(group.ids)}"
+        return f"invocations kill {' '.join(group.ids)}"
     service, handler = group.handler.split("/")
     selected = f"--service {service} --handler {handler}"
     if group.misfit.cause is not MisfitCause.GONE:
         selected += " --status paused"
-    return f"restatectl invocations kill {selected}"
+    return f"invocations kill {selected}"

@@ -1,0 +1,108 @@
+"""The code of an application changes under its open invocations."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+import restate_node
+from tests.embedding.embedded_nodes import END_S_MAX
+from tests.waiting import until
+
+pytestmark = pytest.mark.process
+
+NAME = "changing_orders"
+SOURCE = """
+import asyncio, datetime, restate
+
+steps, replaying, may_replay = [], asyncio.Event(), asyncio.Event()
+orders = restate.Workflow("Order")
+
+@orders.main()
+async def run(ctx: restate.WorkflowContext) -> str:
+    {first}
+    await ctx.run_typed("reserve", lambda: steps.append("reserve"))
+    ctx.set("waits", True)
+    return await ctx.promise("decision").value()
+
+@orders.handler()
+async def waits(ctx: restate.WorkflowSharedContext) -> bool:
+    return bool(await ctx.get("waits"))
+
+@orders.handler()
+async def decide(ctx: restate.WorkflowSharedContext) -> None:
+    await ctx.promise("decision").resolve("yes")
+
+app = restate.app([orders])
+"""
+NEW_STEP = "await ctx.sleep(datetime.timedelta(0))"
+
+
+@pytest.fixture(autouse=True)
+def _unloaded() -> Iterator[None]:
+    yield
+    sys.modules.pop(NAME, None)
+
+
+def loaded(directory: Path, first: str = "pass") -> ModuleType:
+    """The application, with this first line in its workflow. Its manifest is always the same."""
+    path = directory.with_name(f"{NAME}.py")
+    path.write_text(SOURCE.format(first=first))
+    module = sys.modules[NAME] = ModuleType(NAME)
+    module.__file__ = str(path)
+    exec(path.read_text(), vars(module))
+    return module
+
+
+async def leave_an_order_waiting(directory: Path) -> str:
+    """Returns its id."""
+    code = loaded(directory)
+    async with restate_node.embedded(code.app, directory) as node:
+        sent = await node.client.workflow_send(code.run, "1", None)
+        await until(lambda: node.client.workflow_call(code.waits, "1", None), END_S_MAX)
+    return sent.invocation_id
+
+
+async def test_misfits_are_paused_until_the_change_is_undone(
+    directory: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Goal: a change names the order that it breaks, days before its approval. Method: add an entry
+    before the recorded ones, and take it out again. The order ends without a second reservation.
+    """
+    order = await leave_an_order_waiting(directory)
+    async with restate_node.embedded(loaded(directory, NEW_STEP).app, directory) as node:
+        await asyncio.wait_for(node.idle(), END_S_MAX)
+    (line,) = [line for line in caplog.messages if line.startswith("the code has changed")]
+    assert "Order/run: paused 1 " in line
+    assert f"restatectl --data-dir {directory} invocations kill {order}" in line
+
+    code = loaded(directory)
+    async with restate_node.embedded(code.app, directory) as node, asyncio.timeout(END_S_MAX):
+        await node.client.workflow_call(code.decide, "1", None)
+        assert await node.request("GET", f"/restate/invocation/{order}/attach") == "yes"
+    assert code.steps == []
+
+
+async def test_a_check_that_its_process_leaves_is_repeated(
+    directory: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Goal: a start does not wait for the check, and unchecked code does not count as checked.
+    Method: the first process with new code leaves during a replay, and the next one has that code.
+    """
+    await leave_an_order_waiting(directory)
+    first = f"replaying.set(); await may_replay.wait(); {NEW_STEP}"
+    code = loaded(directory, first)
+    async with restate_node.embedded(code.app, directory):
+        await asyncio.wait_for(code.replaying.wait(), END_S_MAX)
+    assert "paused" not in caplog.text
+
+    code = loaded(directory, first)
+    code.may_replay.set()
+    async with restate_node.embedded(code.app, directory) as node:
+        await asyncio.wait_for(node.idle(), END_S_MAX)
+    assert "Order/run: paused 1 " in caplog.text
