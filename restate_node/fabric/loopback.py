@@ -14,12 +14,14 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final
 
 import msgspec
 
-from restate_node.fabric.outgoing import SWEEP_INTERVAL_S, OnReply
+from restate_node.fabric.outgoing import OnReply
 from restate_node.fabric.router import Router
+from restate_node.fabric.sweep import Sweep
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 
@@ -45,7 +47,7 @@ class Loopback:
         self._queue: deque[Callable[[], None]] = deque()
         self._scheduled = False
         self._pending: dict[_LocalCall, None] = {}
-        self._sweep: asyncio.TimerHandle | None = None
+        self._sweep = Sweep(self._expire)
 
     def submit(
         self, me: GenerationalNodeId, request: msgspec.Struct, on_reply: OnReply, deadline: float
@@ -58,8 +60,7 @@ class Loopback:
         self._pending[call] = None
         reply = partial(self.answered, call)
         self._enqueue(partial(self._router.dispatch, Peer(me, ADDRESS), request, reply))
-        if self._sweep is None:
-            self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
+        self._sweep.plan(deadline)
 
     def notify(self, me: GenerationalNodeId, message: msgspec.Struct) -> None:
         """Deliver a one-way message, in order with the calls."""
@@ -95,12 +96,9 @@ class Loopback:
             if queue:
                 self._loop.call_soon(self._drain)
 
-    def _expire(self) -> None:
-        self._sweep = None
-        now = self._loop.time()
+    def _expire(self, now: float) -> float:
         for call in [call for call in self._pending if call.deadline <= now]:
             name = type(call.request).__name__
             text = f"this node did not answer {name} in time"
             self.answered(call, RpcFailure(RpcCode.TIMEOUT, text))
-        if self._pending and self._sweep is None:
-            self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
+        return min((call.deadline for call in self._pending), default=inf)

@@ -1,8 +1,7 @@
 """The connecting side of a connection. It shakes hands, sends requests, and matches the replies.
 
-Each pending call knows its deadline; one sweep per 50 ms while calls are pending expires them,
-which is cheaper than a timer per call (a timer costs as much as the call). A call ends exactly
-once: answered, expired, or lost with the connection.
+Each pending call knows its deadline, and `fabric.sweep` expires it. A call ends exactly once:
+answered, expired, or lost with the connection.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from typing import Final
 import msgspec
 
 from restate_node.fabric.directory import Directory
+from restate_node.fabric.sweep import Sweep
 from restate_node.protocol.handshake import hello, objection
 from restate_node.protocol.secret_proofs import WRONG, Connecting
 from restate_node.runtime.ports import (
@@ -58,7 +58,6 @@ OPENING_TIMEOUT_S: Final = 3.0
 """For connecting and the handshake together."""
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
 """A larger request fails with FORBIDDEN: its caller has to split it."""
-SWEEP_INTERVAL_S: Final = 0.05
 BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Above this, a request fails with OVERLOADED, because the peer or the network is too slow."""
 
@@ -101,7 +100,7 @@ class OutgoingConnection:
         self._peer_versions = b""
         self._my_versions: MetadataVersions | None = None
         self._my_versions_bytes = b""
-        self._sweep: asyncio.TimerHandle | None = None
+        self._sweep = Sweep(self._expire)
         self._closed_because: str | None = None
         self._successor: FrameReceiver | None = None
         self._has_answered = True  # The handshake is the first answer.
@@ -160,8 +159,7 @@ class OutgoingConnection:
         self._next_rpc_id += 1
         self._pending[rpc_id] = call
         self._connection.send(frame)
-        if self._sweep is None:
-            self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
+        self._sweep.plan(call.deadline)
 
     def notify(self, message: msgspec.Struct) -> None:
         """Send a one-way message. It is lost if the connection is."""
@@ -258,9 +256,7 @@ class OutgoingConnection:
             return
         call.on_reply(_decode_reply(call.method, frame.code, frame.payload))
 
-    def _expire(self) -> None:
-        self._sweep = None
-        now = self._loop.time()
+    def _expire(self, now: float) -> float:
         expired = [rpc_id for rpc_id, call in self._pending.items() if call.deadline <= now]
         for rpc_id in expired:
             call = self._pending.pop(rpc_id, None)
@@ -268,8 +264,7 @@ class OutgoingConnection:
                 continue  # lost meanwhile: an earlier answer closed the connection
             name = call.method.request.__name__
             call.on_reply(RpcFailure(RpcCode.TIMEOUT, f"{self.peer} did not answer {name} in time"))
-        if self._pending and self._sweep is None:
-            self._sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire)
+        return min((call.deadline for call in self._pending.values()), default=math.inf)
 
     def connection_lost(self, reason: str) -> None:
         if self._successor is not None:
@@ -277,9 +272,7 @@ class OutgoingConnection:
         if self._closed_because is not None:
             return
         self._closed_because, self.is_open = reason, False
-        if self._sweep is not None:
-            self._sweep.cancel()
-            self._sweep = None
+        self._sweep.cancel()
         if not self._welcomed.done():
             self._welcomed.set_exception(RpcFailure(RpcCode.UNREACHABLE, reason))
             self._welcomed.exception()  # avoids asyncio's warning if no caller waits
