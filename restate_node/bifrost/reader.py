@@ -68,7 +68,7 @@ class LogReader:
     ) -> None:
         self._log = log
         self._start = position
-        self._metadata = metadata
+        self._latest = metadata.chains.watch(log)
         self._find_loglet = find_loglet
         self._close = close
         self._rng = rng
@@ -137,7 +137,7 @@ class LogReader:
                     case Gap():
                         return [step]
                     case AwaitChain():
-                        await self._metadata.logs.changed(self._metadata.logs.revision)
+                        await self._latest.changed(self._latest.revision)
                     case _:
                         assert_never(step)
             except LogletUnavailable as error:
@@ -146,16 +146,15 @@ class LogReader:
     async def _open(self) -> ReadCursor:
         """Return the cursor. Waits until the log exists."""
         while self._cursor is None:
-            revision = self._metadata.logs.revision
-            self._chain = self._metadata.logs.value.chain(self._log)
+            revision, self._chain = self._latest.revision, self._latest.value
             if self._chain is not None:
                 self._cursor = ReadCursor(self._chain, self._start)
             else:
-                await self._metadata.logs.changed(revision)
+                await self._latest.changed(revision)
         return self._cursor
 
     def _follow_chain(self, cursor: ReadCursor) -> None:
-        chain = self._metadata.logs.value.chain(self._log)
+        chain = self._latest.value
         if chain is not None and chain is not self._chain:
             self._chain = chain
             cursor.chain_changed(chain)
@@ -170,24 +169,22 @@ class LogReader:
         if loglet.known_tail.value.is_sealed:
             await self._await_end(step.segment)
             return
-        logs = self._metadata.logs
+        chain = self._latest
         if loglet.tells_tail:
             # Every batch of the log wakes this, so it creates no task.
-            await first_change((loglet.known_tail, tail_revision), (logs, logs.revision))
+            await first_change((loglet.known_tail, tail_revision), (chain, chain.revision))
         else:
             # The answer to an append of this node has the tail before any log server knows it.
-            await _unless_changed(loglet.wait_for_tail(step.offset), logs, loglet.known_tail)
+            await _unless_changed(loglet.wait_for_tail(step.offset), chain, loglet.known_tail)
         cursor.tail_moved(step.segment, loglet.known_tail.value.offset)
 
     async def _await_end(self, segment: Segment) -> None:
         """Wait until the chain records where the sealed segment ends. If that takes too long, close
         the log.
         """
-        logs = self._metadata.logs
         try:
             async with asyncio.timeout(jittered(CLOSE_AFTER_S, self._rng)):
-                while (chain := logs.value.chain(self._log)) is None or chain.tail == segment:
-                    await logs.changed(logs.revision)
+                await self._latest.until(lambda chain: chain is not None and chain.tail != segment)
         except TimeoutError:
             await self._close(self._log, segment.index)
 

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from restate_node.cluster.chain_changes import ChainChanges
 from restate_node.protocol.handshake import Identity
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
@@ -70,6 +71,7 @@ class MetadataCache:
             NodesConfiguration(INVALID_VERSION, cluster_name)
         )
         self.logs: Watch[Logs] = Watch(Logs(INVALID_VERSION))
+        self.chains = ChainChanges()
         self.partition_table: Watch[PartitionTable] = Watch(PartitionTable(INVALID_VERSION))
         self.schema: Watch[Schema] = Watch(Schema(INVALID_VERSION))
         self.newer: Watch[dict[MetadataKind, Newer]] = Watch({})
@@ -213,6 +215,7 @@ class MetadataCache:
             case Logs():
                 self._versions = self._versions._replace(logs=value.version)
                 self.logs.set(value)
+                self.chains.follow(value)
             case PartitionTable():
                 self._versions = self._versions._replace(partition_table=value.version)
                 self.partition_table.set(value)

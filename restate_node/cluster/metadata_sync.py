@@ -2,8 +2,9 @@
 store.
 
 A frame with a higher version wakes this task. The task fetches the object from the node that sent
-the frame, because that node has it in memory, or else from the metadata store. A periodic round
-through the store finds changes that no frame announced, for example on an idle node.
+the frame, because that node has it in memory, or else from the metadata store. Of the logs, a
+node sends only the chains that have changed. A periodic round compares the versions with those of
+the store. It finds changes that no frame announced, for example on an idle node.
 
 This task also detects two reasons to end the process: its node was removed, or a newer generation
 of it has joined.
@@ -17,11 +18,13 @@ from typing import Final
 
 import structlog
 
+from restate_node.cluster.chain_changes import checksum
 from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache, Newer
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
 from restate_node.types.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.wire.storage_codec import CodecError
@@ -32,6 +35,8 @@ PAUSE_AFTER_FAILURE_S: Final = 0.2
 
 ReadBlob = Callable[[str], Awaitable[bytes | None]]
 """Reads one key of the metadata store. Raises an Exception if the store is unreachable."""
+ReadVersion = Callable[[str], Awaitable[int | None]]
+"""The same for only the version of a key."""
 
 
 class Superseded(Exception):
@@ -48,11 +53,15 @@ class MetadataSync:
         read_blob: ReadBlob,
         interval_s: float,
         fetch_timeout_s: float = 3.0,
+        read_version: ReadVersion | None = None,
     ) -> None:
-        """`fetch_timeout_s`: how long to wait for another node before asking the store."""
+        """`fetch_timeout_s`: how long to wait for another node before asking the store. Without
+        `read_version`, each round reads the whole objects.
+        """
         self._cache = cache
         self._fabric = fabric
         self._read_blob = read_blob
+        self._read_version = read_version
         self._interval_s = interval_s
         self._fetch_timeout_s = fetch_timeout_s
         fabric.router.on(GetMetadata, self._serve)
@@ -68,7 +77,7 @@ class MetadataSync:
             wanted = self._wanted()
             progress = [await self._fetch(kind, newer) for kind, newer in wanted.items()]
             if loop.time() >= next_round:
-                await self.refresh()
+                await self._round()
                 next_round = loop.time() + self._interval_s
             self._check_superseded()
             if wanted and not any(progress):
@@ -81,6 +90,21 @@ class MetadataSync:
         """Read all objects from the store. Failures are logged, and the next round retries."""
         for kind in MetadataKind:
             await self._fetch_from_store(kind)
+
+    async def _round(self) -> None:
+        for kind in MetadataKind:
+            if await self._differs_from_store(kind):
+                await self._fetch_from_store(kind)
+
+    async def _differs_from_store(self, kind: MetadataKind) -> bool:
+        if self._read_version is None:
+            return True
+        try:
+            stored = await self._read_version(KEY_OF[kind])
+        except Exception as error:
+            logger.debug("metadata fetch from store failed", kind=kind.name, reason=str(error))
+            return False
+        return stored not in (None, self._cache.version_of(kind))
 
     def _wanted(self) -> dict[MetadataKind, Newer]:
         newer = self._cache.newer.value
@@ -112,17 +136,23 @@ class MetadataSync:
         node = newer.peer.node
         if node is None or self._cache.address_of(node.id) is None:
             return False
-        request = GetMetadata(kind, newer.version)
+        known = self._cache.version_of(kind) if kind is MetadataKind.LOGS else 0
         try:
-            answer = await self._fabric.call(
-                node.id, request, MetadataObject, timeout_s=self._fetch_timeout_s
-            )
+            answer = await self._ask(node.id, GetMetadata(kind, newer.version, known))
+            if answer.whole_checksum is not None:
+                if logs := self._cache.chains.completed(answer.blob, answer.whole_checksum):
+                    return self._cache.install(kind, logs, logs.origin)
+                answer = await self._ask(node.id, GetMetadata(kind, newer.version))
             return bool(answer.blob) and await self._install(kind, answer.blob)
         except (RpcFailure, CodecError, ForeignCluster) as error:
             logger.debug(
                 "metadata fetch from peer failed", kind=kind.name, peer=str(node), reason=str(error)
             )
             return False
+
+    async def _ask(self, node: PlainNodeId, request: GetMetadata) -> MetadataObject:
+        timeout_s = self._fetch_timeout_s
+        return await self._fabric.call(node, request, MetadataObject, timeout_s=timeout_s)
 
     async def _fetch_from_store(self, kind: MetadataKind) -> bool:
         try:
@@ -157,4 +187,8 @@ class MetadataSync:
     def _serve(self, peer: Peer, request: GetMetadata, reply: Reply) -> None:
         version = self._cache.version_of(request.kind)
         blob = self._cache.blob(request.kind) if version >= request.min_version else b""
-        reply(MetadataObject(request.kind, version, blob))
+        if blob and request.kind is MetadataKind.LOGS and request.changed_since:
+            changes = self._cache.chains.since(request.changed_since)
+            reply(MetadataObject(request.kind, version, changes, checksum(blob)))
+        else:
+            reply(MetadataObject(request.kind, version, blob))

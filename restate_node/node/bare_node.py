@@ -85,6 +85,7 @@ class BareNode:
             self._read_blob,
             options.metadata_update_interval_ms / 1000,
             options.metadata_fetch_from_peer_timeout_ms / 1000,
+            self.client.get_version,
         )
         self.metadata_server = self._build_metadata_server()
         self.forming = self._build_forming()

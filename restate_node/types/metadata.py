@@ -50,6 +50,10 @@ class GetMetadata(msgspec.Struct, frozen=True, array_like=True):
 
     kind: MetadataKind
     min_version: int
+    changed_since: int = 0
+    """The caller has this version of the logs, and accepts the changes instead of the whole object.
+    Release 0.3.0 and older ignore it.
+    """
 
 
 class MetadataObject(msgspec.Struct, frozen=True, array_like=True):
@@ -58,3 +62,5 @@ class MetadataObject(msgspec.Struct, frozen=True, array_like=True):
     kind: MetadataKind
     version: int
     blob: bytes
+    whole_checksum: int | None = None
+    """Set if the blob has only the changes (`cluster.chain_changes`)."""

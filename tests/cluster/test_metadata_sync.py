@@ -16,14 +16,16 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.log.chains import Logs
+from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, Version
+from restate_node.types.log.chains import Chain, InMemorySegment, Logs
+from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import TOMBSTONE, Node, NodesConfiguration, Tombstone
-from restate_node.wire.logs import encode_logs
+from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import encode_nodes_configuration
+from restate_node.wire.storage_codec import decode_version
 
 N1, N2 = PlainNodeId(1), PlainNodeId(2)
 ROUND_S = 5.0
@@ -63,7 +65,7 @@ class SyncWorld:
         process = self.loop.boot(f"node-{number}")
         transport = self.network.transport(process, address(number))
         fabric = Fabric(transport, cache, TaskCenter(), self.loop.streams.stream("fabric"))
-        sync = MetadataSync(cache, fabric, self.read, ROUND_S)
+        sync = MetadataSync(cache, fabric, self.read, ROUND_S, read_version=self.read_version)
         self.caches.append(cache)
         self.syncs.append(self.loop.spawn(process, sync.run()))
 
@@ -73,6 +75,11 @@ class SyncWorld:
         if self.store is None:
             raise ConnectionError("away")
         return self.store.get(key)
+
+    async def read_version(self, key: str) -> int | None:
+        if self.store is None:
+            raise ConnectionError("away")
+        return decode_version(self.store[key]) if key in self.store else None
 
 
 def tell(story: Callable[[SyncWorld], Awaitable[None]]) -> None:
@@ -102,6 +109,53 @@ def test_an_announcement_is_fetched_from_its_peer(store_is_away: bool) -> None:
         assert not one.newer.value
 
     tell(story)
+
+
+def logs(version: int, *loglets: int) -> Logs:
+    """One log for each loglet."""
+    segments = (InMemorySegment(Lsn(1), SegmentIndex(0), loglet) for loglet in loglets)
+    return Logs(Version(version), {LogId(n): Chain((one,)) for n, one in enumerate(segments)})
+
+
+NEWER_FIELD = encode_logs(logs(4, 10, 21))[:-1] + b',"of_a_newer_release":1}'
+
+
+@pytest.mark.parametrize(
+    "newest",
+    [
+        pytest.param(encode_logs(logs(4, 10, 21, 30)), id="one changed and one added"),
+        pytest.param(encode_logs(logs(4, 11, 20)), id="a change that the peer never saw is undone"),
+        pytest.param(encode_logs(logs(4, 10)), id="one removed"),
+        pytest.param(NEWER_FIELD, id="an unknown field"),
+    ],
+)
+def test_changed_chains_give_the_very_bytes_of_the_peer(newest: bytes) -> None:
+    """Goal: changes never make nodes disagree. Method: the peer skips the version of the other."""
+
+    async def story(world: SyncWorld) -> None:
+        one, two = world.caches
+        world.store = None
+        two.install(MetadataKind.LOGS, logs(2, 11, 20))
+        one.install(MetadataKind.LOGS, logs(3, 10, 20))
+        two.install_blob(MetadataKind.LOGS, newest)
+        one.observed(PEER_2, MetadataVersions(logs=4))
+        await asyncio.sleep(0.5)
+        assert one.blob(MetadataKind.LOGS) == newest
+        assert one.logs.value == two.logs.value
+
+    tell(story)
+
+
+def test_the_change_of_one_chain_concerns_no_other() -> None:
+    """Goal: it alone is sent, and it alone wakes its readers."""
+    cache = MetadataCache("c")
+    cache.install(MetadataKind.LOGS, logs(1, 10, 20, 30))
+    watches = [cache.chains.watch(LogId(log)) for log in range(3)]
+    cache.install(MetadataKind.LOGS, logs(2, 11, 20, 30))
+    cache.install(MetadataKind.LOGS, logs(5, 11, 20, 31))
+    assert [watch.revision for watch in watches] == [1, 0, 1]
+    sent = [list(decode_logs(cache.chains.since(known)).chains) for known in (1, 2, 4, 5)]
+    assert sent == [[0, 2], [2], [2], []]
 
 
 def test_the_store_helps_when_the_peer_does_not() -> None:
@@ -147,6 +201,10 @@ def test_an_idle_node_asks_now_and_then() -> None:
         await asyncio.sleep(ROUND_S + 1)
         assert [cache.logs.value.version for cache in world.caches] == [2, 2]
         assert not any(sync.done() for sync in world.syncs)
+        world.store[NODES_CONFIGURATION_KEY] = encode_nodes_configuration(configuration(1))
+        world.reads = 0
+        await asyncio.sleep(3 * ROUND_S)
+        assert world.reads == 0, "an object that the node has is not read again"
 
     tell(story)
 
