@@ -5,11 +5,15 @@
 Twenty-four partitions that start together, or lose a node together, edit twenty-four chains. Every
 node fetches every version, so these edits share one version. A lost race is not an error: the edits
 are applied to the winning version, and the outcome of each edit tells whether it still applied.
+
+Each attempt writes all chains, and of many nodes that try at once only one wins. So a node that
+keeps losing pauses for a random multiple of the time that an attempt takes.
 """
 
 from __future__ import annotations
 
 import asyncio
+from random import Random
 from typing import Final, TypeAlias
 
 import structlog
@@ -19,6 +23,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError, PreconditionNotMet
 from restate_node.protocol.log.chain import Edit, EditedLogs, EditOutcome, apply_edits
+from restate_node.types.backoff import pause_after_lost_race_s
 from restate_node.types.ids import INVALID_VERSION
 from restate_node.types.log.chains import Logs
 from restate_node.types.metadata import MetadataKind
@@ -37,7 +42,10 @@ _Queued: TypeAlias = "tuple[Edit, asyncio.Future[EditOutcome]]"
 class ChainKeeper:
     """Edits chains; `run` is one task of the node."""
 
-    def __init__(self, metadata: MetadataCache, client: MetadataClient) -> None:
+    def __init__(
+        self, metadata: MetadataCache, client: MetadataClient, rng: Random | None = None
+    ) -> None:
+        self._rng = rng or Random(0)
         self._metadata = metadata
         self._client = client
         self._queue: list[_Queued] = []
@@ -96,12 +104,17 @@ class ChainKeeper:
         """
         logs = self._metadata.logs.value
         result = apply_edits(logs, edits)
-        fresh = False
+        loop = asyncio.get_running_loop()
+        fresh, lost, began = False, 0, loop.time()
         while True:
             if result.logs.version > logs.version and await self._write(logs, result.logs):
                 return result
             if fresh and result.logs.version == logs.version:
                 return result
+            if fresh:
+                lost += 1
+                await asyncio.sleep(pause_after_lost_race_s(lost, loop.time() - began, self._rng))
+            began = loop.time()
             logs, fresh = await self._read(), True
             self._install(logs)
             result = apply_edits(logs, edits)
@@ -134,7 +147,7 @@ class ChainKeeper:
             ) from None
 
     def _install(self, logs: Logs) -> None:
-        self._metadata.install(MetadataKind.LOGS, logs)
+        self._metadata.install(MetadataKind.LOGS, logs, logs.origin)
 
 
 def _deny(queued: list[_Queued], reason: str) -> None:

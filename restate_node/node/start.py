@@ -162,7 +162,7 @@ def _store_wait_s(running: RunningNode) -> float:
 
 def _start_log(node: BareNode, membership: Membership) -> LogParts:
     options = node.options.bifrost
-    keeper = ChainKeeper(node.cache, node.client)
+    keeper = ChainKeeper(node.cache, node.client, node.ports.stream())
     provider = ReplicatedProvider(
         node.cache,
         node.fabric,

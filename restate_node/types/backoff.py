@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from random import Random
+from typing import Final
+
+RACE_PAUSE_MAX_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,3 +33,10 @@ class Backoff:
 def jittered(seconds: float, rng: Random) -> float:
     """Up to 30 % shorter or longer."""
     return seconds * rng.uniform(0.7, 1.3)
+
+
+def pause_after_lost_race_s(lost: int, attempt_s: float, rng: Random) -> float:
+    """Spreads the attempts of writers of which only one wins at a time. Each lost race is a sign of
+    more writers, and makes room for four times as many.
+    """
+    return rng.random() * min(attempt_s * 4 ** min(lost, 4), RACE_PAUSE_MAX_S)
