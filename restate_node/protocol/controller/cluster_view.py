@@ -72,6 +72,14 @@ class ClusterView:
         """Every partition, in order."""
         return sorted(self.table.partitions)
 
+    def partitions_by_node(self) -> dict[PlainNodeId, list[PartitionId]]:
+        """The partitions that each node runs or should run, in order."""
+        placed = ((node, p) for p, epoch in self.epochs.items() for node in epoch.replicas)
+        by_node: dict[PlainNodeId, list[PartitionId]] = {}
+        for node, partition in sorted({*placed, *self.processors}):
+            by_node.setdefault(node, []).append(partition)
+        return by_node
+
     def workers(self) -> tuple[Node, ...]:
         """Workers that take partitions, alive or not, by id."""
         return tuple(

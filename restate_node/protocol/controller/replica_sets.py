@@ -124,10 +124,12 @@ class _Assignment:
         """Add the least loaded workers. If there are too few, leave the partition out."""
         nodes = self.sets[partition]
         for _ in range(self.replication.copies - len(nodes)):
-            possible = [n for n in self.eligible if self._may_join(nodes, n)]
-            if not possible:
+            emptiest_first = sorted(
+                self.eligible, key=lambda n: (self.load[n], _hash(partition, n))
+            )
+            chosen = next((n for n in emptiest_first if self._may_join(nodes, n)), None)
+            if chosen is None:
                 break
-            chosen = min(possible, key=lambda n: (self.load[n], _hash(partition, n)))
             nodes.append(chosen)
             self.load[chosen] += 1
         if not self._is_satisfied(nodes):
@@ -151,17 +153,18 @@ class _Assignment:
         fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))
         emptiest_first = sorted(self.eligible, key=lambda n: (self.load[n], n))
         for source in fullest_first:
-            for target in emptiest_first:
-                if self.load[source] - self.load[target] < 2:
-                    break
-                if self._move(source, target):
-                    return True
+            targets = [n for n in emptiest_first if self.load[source] - self.load[n] >= 2]
+            if not targets:
+                break
+            held = [partition for partition, nodes in self.sets.items() if source in nodes]
+            if any(self._move(held, source, target) for target in targets):
+                return True
         return False
 
-    def _move(self, source: PlainNodeId, target: PlainNodeId) -> bool:
-        for partition in self.free:
-            nodes = self.sets.get(partition, [])
-            if source not in nodes or target in nodes:
+    def _move(self, held: list[PartitionId], source: PlainNodeId, target: PlainNodeId) -> bool:
+        for partition in held:
+            nodes = self.sets[partition]
+            if target in nodes:
                 continue
             moved = [target if node == source else node for node in nodes]
             if self._is_satisfied(moved):

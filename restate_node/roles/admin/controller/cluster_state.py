@@ -29,6 +29,7 @@ import msgspec
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
+from restate_node.protocol.controller.turn import rest_s
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
@@ -157,6 +158,7 @@ class ClusterStateCollector:
             await self._round()
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_s):
+                    await asyncio.sleep(rest_s(self._metadata.partition_table.value))
                     await first_change(*seen)
                     await asyncio.sleep(DEBOUNCE_S)
 

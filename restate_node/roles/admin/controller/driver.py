@@ -50,7 +50,7 @@ from restate_node.protocol.controller.placement import (
     plan,
     unplaceable,
 )
-from restate_node.protocol.controller.turn import controller_of
+from restate_node.protocol.controller.turn import controller_of, rest_s
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterStateCollector
 from restate_node.roles.admin.controller.epochs import EpochKeeper, Placement
 from restate_node.roles.admin.controller.instructions import Instructions
@@ -180,6 +180,7 @@ class Controller:
         self._unlogged: dict[str, list[tuple[PartitionId, str]]] = {}
         """Decisions of the present step by their reason."""
         self._decided_on: ClusterView | None = None
+        self._plan: list[Decision] = []
         self.is_controller = False
         self.events: deque[ControllerEvent] = deque(maxlen=DECISION_EVENTS_MAX)
 
@@ -222,6 +223,7 @@ class Controller:
             await self._take_turn()
             if self.is_controller:
                 await self._step_safely()
+                await asyncio.sleep(rest_s(self._metadata.partition_table.value))
             await wait_at_most(LOOK_S if self._settled else LOOK_UNSETTLED_S, first_change(*seen))
 
     async def _take_turn(self) -> None:
@@ -287,13 +289,15 @@ class Controller:
     def _decide(self) -> list[Placement]:
         """Appoint leaders and instruct workers. Returns the placements that must be written."""
         self._adopt_leaders()
-        view = self._decided_on = self._view()
+        view = self._view()
+        if view != self._decided_on:
+            self._decided_on, self._plan = view, plan(view)
         if self._is_founding(view):
             self._settled = False
             return []
         appointments: dict[PartitionId, AppointLeader] = {}
         placements: list[Placement] = []
-        for decision in plan(view):
+        for decision in self._plan:
             if isinstance(decision, AppointLeader):
                 appointments[decision.partition] = decision
             elif self._epochs.known(decision.partition) is not None:
@@ -419,7 +423,7 @@ class Controller:
         """
         leading: dict[PartitionId, list[tuple[int, GenerationalNodeId]]] = {}
         for node, status in self._statuses():
-            if _judged(status).mode is not ProcessorMode.FOLLOWER:
+            if _MODES[status.detailed_mode] is not ProcessorMode.FOLLOWER:
                 claim = (status.observed_epoch or 0, node)
                 leading.setdefault(status.partition, []).append(claim)
         for partition, claims in leading.items():
@@ -442,16 +446,13 @@ class Controller:
         """Send every living worker its new assignments. False if a worker has not confirmed or does
         not follow them yet."""
         assignments = self._assignments(view)
+        concerned = view.partitions_by_node()
         settled = True
         for worker in view.nodes.with_role(Role.WORKER):
             life = worker.current_generation
             if life not in view.alive:
                 continue
-            wanted = {
-                partition: assignment
-                for partition, assignment in assignments.items()
-                if life.id in view.epochs[partition].replicas or view.status(life.id, partition)
-            }
+            wanted = {p: assignments[p] for p in concerned.get(life.id, ()) if p in assignments}
             doubted = {p for p, a in wanted.items() if _is_doubtful(view, life, a)}
             is_instructed = self._instructions.instruct(life, wanted, doubted)
             settled = settled and is_instructed and not doubted
@@ -517,8 +518,6 @@ def _judged(status: ProcessorStatus) -> cluster_view.ProcessorReport:
         mode=_MODES[status.detailed_mode],
         is_wanted=status.planned_mode is RunMode.LEADER,
         replay_active=status.replay_status is ReplayStatus.ACTIVE,
-        applied_lsn=status.applied_lsn,
-        durable_lsn=status.durable_lsn,
     )
 
 
