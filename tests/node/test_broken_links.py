@@ -119,6 +119,8 @@ def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
             await cluster.write(host)
             assert cluster.health(host)
             assert cluster.logged(host, "warning link between nodes is broken") is (host in ends)
+        await asyncio.sleep(2)  # A poll that began before the detour fails; the next one counts.
+        for host in cluster.lives:
             assert await cluster.broken_links(host) == {(one, other, third), (other, one, third)}
         cluster.network.heal()
         await cluster.until(lambda: all(cluster.logged(host, "works again") for host in ends))
