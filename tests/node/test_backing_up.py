@@ -11,12 +11,14 @@ from math import inf
 import pytest
 
 from restate_node.protocol.diagnosis.judge import judge
+from restate_node.roles.worker.backup import increments
+from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import substituted
+from restate_node.runtime.simulated.substitution import Original, around, replaced, substituted
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
 from restate_node.sim.restoring.stage import PACE, Stage
@@ -134,6 +136,30 @@ async def test_a_shorter_interval_applies_at_once(case: Case) -> None:
         before = case.bucket.requests
         await asyncio.sleep(3 * BACKUP.upload_interval_ms / 1000)
         assert (case.bucket.requests > before) is has_uploads
+
+
+@simulated
+async def test_files_of_a_round_travel_side_by_side(case: Case) -> None:
+    """Goal: a distant destination does not limit the uploader to one file at a time. Method: tiny
+    files that take a second each, and then a restore from them.
+    """
+
+    async def slowly(write: Original, *arguments: object) -> None:
+        await asyncio.sleep(1)
+        await write(*arguments)
+
+    await case.begin(partitions=8, backup=replace(RARELY, upload_interval_ms=86_400_000))
+    for _ in range(5):
+        now_ms = await case.transfer(case.old, is_uploaded=False)
+    uploader, began_ms = case.old.agent.uploader, case.clock.unix_ms()
+    with substituted(
+        [replaced(increments, "FILE_BYTES", 1), around(History, "write_file", slowly)]
+    ):
+        increment = await case.old.ask("n1", lambda _: uploader.upload_all())
+    assert len(increment.files) >= 6
+    assert case.clock.unix_ms() - began_ms < len(increment.files) * 1000 / 2
+    case.old.lose()
+    await case.restored(case.new(), NEWEST, now_ms)
 
 
 @simulated

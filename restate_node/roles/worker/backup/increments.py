@@ -5,6 +5,9 @@
 The order matters. With chains from after the time, the tails lie above all records that were
 committed by then. With a schema from after the records, it has each deployment that they name.
 
+Several logs are read at a time, into one file. The reader that fills it uploads it, while the
+others fill the next. So the waits for log servers and for the destination overlap.
+
 A log that cannot be read does not delay the others: the increment is not whole, and the next round
 continues. Readers deliver only committed records, so any node may upload at any time.
 
@@ -55,7 +58,9 @@ logger = structlog.get_logger(__name__)
 READ_BYTES_MAX: Final = 256 * 1024
 FILE_BYTES: Final = 4 * 1024 * 1024
 FILES_MAX: Final = 64
-"""After an outage, a failure repeats at most this much."""
+"""After an outage, a failure repeats about this much."""
+READERS_MAX: Final = 8
+"""Each holds at most one file in memory."""
 ANSWER_S_MAX: Final = 3.0
 """For a tail. A round that needs longer is better repeated."""
 READ_S_MAX: Final = 10.0
@@ -192,14 +197,17 @@ class Round:
     async def _upload_records(self) -> None:
         # Each round begins with another log, so that a long backlog delays none of them for good.
         first = self._number % len(self._partitions)
-        for partition in self._partitions[first:] + self._partitions[:first]:
-            try:
-                await self._read(partition)
-            except SeriesEnds as what:
-                raise SeriesEnds(f"log {partition.log_id} {what}") from None
-            except TimeoutError as error:
-                self._fall_short(f"log {partition.log_id} cannot be read", error)
+        in_turn = self._partitions[first:] + self._partitions[:first]
+        await side_by_side(in_turn, self._upload_log, READERS_MAX)
         await self._upload_file()
+
+    async def _upload_log(self, partition: Partition) -> None:
+        try:
+            await self._read(partition)
+        except SeriesEnds as what:
+            raise SeriesEnds(f"log {partition.log_id} {what}") from None
+        except TimeoutError as error:
+            self._fall_short(f"log {partition.log_id} cannot be read", error)
 
     async def _read(self, partition: Partition) -> None:
         known = self._positions[partition.id]
