@@ -117,6 +117,14 @@ class Retirement:
             node = replace(node, storage_state=state)
         return node
 
+    def all_drained(self) -> dict[PlainNodeId, Node]:
+        """The changes of one write: this node, and those that leave with it. A log would otherwise
+        move to one that is drained later. Each loss of data is judged after the one before.
+        """
+        others = (one.drained() for one in self.with_members())
+        kept = (node for node in others if node.storage_state is not StorageState.DATA_LOSS)
+        return {node.id: node for node in (*kept, self.drained())}
+
     def open_logs(self) -> list[LogId]:
         """The logs that need a new segment, because the node stores or sequences their last one."""
         node, found = self.node.id, list[LogId]()

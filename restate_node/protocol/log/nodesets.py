@@ -116,10 +116,11 @@ def _works(
 
 
 def _turns(nodes: NodesConfiguration, own: PlainNodeId | None) -> dict[PlainNodeId, int]:
-    """The order of the log servers in each location, from the writer's position in its own."""
+    """The order of the candidates in each location, from the writer's position in its own."""
     locations: dict[NodeLocation, list[PlainNodeId]] = {}
     for node in nodes.log_servers():
-        locations.setdefault(node.location, []).append(node.id)
+        if node.storage_state.in_new_nodesets:
+            locations.setdefault(node.location, []).append(node.id)
     first = next((ids.index(own) for ids in locations.values() if own and own in ids), None)
     if first is None:
         return {}

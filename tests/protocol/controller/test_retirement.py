@@ -97,3 +97,14 @@ def test_nodes_that_retire_together_do_not_count_on_each_other() -> None:
     assert [one.node.id for one in leaving] == [2, 1]
     assert all("too few living log servers" in one.refusal() for one in leaving)
     assert of_first().refusal() is None
+
+
+def test_nodes_that_retire_together_are_drained_at_once() -> None:
+    """Goal: no log moves to a node that is about to leave, but only one node at a time counts as
+    lost. Method: two nodes that run, and then two dead ones that a log needs.
+    """
+    both = {"together": frozenset({2})}
+    drained = of_first(**both).all_drained()
+    assert [drained[node].storage_state for node in (1, 2)] == [StorageState.READ_ONLY] * 2
+    blocked = of_first(dead=(1, 2), logs=logs_of("12", 2, 2, ended=False), **both)
+    assert list(blocked.all_drained()) == [1]

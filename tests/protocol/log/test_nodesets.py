@@ -154,6 +154,18 @@ def test_writers_spread_their_logs_evenly(
     assert least <= min(load.values()) <= max(load.values()) <= most
 
 
+def test_the_successors_of_a_zone_share_its_logs() -> None:
+    """Goal: retiring nodes do not send all writers to the same successor. Method: each of the six
+    other nodes moves a log off N1, N4 and N7.
+    """
+    retiring = dict.fromkeys((1, 4, 7), StorageState.READ_ONLY)
+    nodes = cluster(*ZONES * 3, *["r.a"] * 3, states=retiring)
+    load = Counter[int]()
+    for writer in (2, 3, 5, 6, 8, 9):
+        load.update(chosen(writer, "{zone: 2}", nodes, own=writer))
+    assert [load[successor] for successor in (10, 11, 12)] == [2, 2, 2]
+
+
 @pytest.mark.parametrize(
     ("replication", "locations", "sizes"),
     [

@@ -7,7 +7,7 @@ the service keeps no state, and the caller may repeat its call at any admin node
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, assert_never
 
@@ -106,15 +106,16 @@ class RetirementService:
         node = retirement.node
         match step:
             case Step.DRAIN:
-                await self._replace(node, retirement.drained())
+                await self._replace(retirement, retirement.all_drained())
             case Step.OPEN_SEGMENTS:
                 await self._extend_logs(retirement)
             case Step.RELEASE:
-                await self._replace(node, replace(node, storage_state=StorageState.GONE))
+                gone = replace(node, storage_state=StorageState.GONE)
+                await self._replace(retirement, {node.id: gone})
             case Step.VOTE:
                 await self._remove_vote(retirement)
             case Step.REMOVAL:
-                await self._edit(node, lambda nodes: nodes.removed(node.id, nodes.modified_at))
+                await self._edit([node], lambda nodes: nodes.removed(node.id, nodes.modified_at))
             case Step.LEADERS | Step.REPLICAS | Step.OLD_SEGMENTS:
                 return
             case _:
@@ -146,18 +147,22 @@ class RetirementService:
                 reason = reply.reason
         raise GrpcError(StatusCode.INTERNAL, f"N{order.node} is still a voter: {reason}")
 
-    async def _replace(self, judged: Node, changed: Node) -> None:
-        await self._edit(judged, lambda nodes: nodes.updated(changed, nodes.modified_at))
+    async def _replace(self, retirement: Retirement, changed: Mapping[PlainNodeId, Node]) -> None:
+        def change(nodes: NodesConfiguration) -> NodesConfiguration:
+            edited = nodes.edited(changed, lambda node: changed[node.id])
+            return edited.updated(changed[retirement.node.id], nodes.modified_at)
+
+        await self._edit([one for one in retirement.nodes.all_nodes() if one.id in changed], change)
 
     async def _edit(
-        self, judged: Node, change: Callable[[NodesConfiguration], NodesConfiguration]
+        self, judged: Sequence[Node], change: Callable[[NodesConfiguration], NodesConfiguration]
     ) -> None:
-        """If the node has changed since the decision, do nothing: the next call decides again."""
+        """If a node has changed since the decision, do nothing: the next call decides again."""
 
         def edit(blob: bytes | None) -> bytes | None:
             assert blob is not None, "a node that has joined has the nodes configuration"
             nodes = decode_nodes_configuration(blob)
-            is_same = nodes.node(judged.id) == judged
+            is_same = all(nodes.node(node.id) == node for node in judged)
             return encode_nodes_configuration(change(nodes)) if is_same else None
 
         if (blob := await self._store.update(KEY_OF[_NODES], edit)) is not None:
