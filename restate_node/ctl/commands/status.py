@@ -36,7 +36,7 @@ from restate_node.wire.pb.methods import MetadataServerSvc
 
 COLUMNS = (
     *("NODE-ID", "NAME", "UPTIME", "METADATA", "LEADER", "FOLLOWER", "NODESET-MEMBER"),
-    *("SEQUENCER", "ROLES"),
+    *("SEQUENCER", "LOCATION", "ROLES"),
 )
 
 app = single()
@@ -57,6 +57,7 @@ async def status(
     LEADER and FOLLOWER count partitions; +n are changing to that mode. NODESET-MEMBER counts the
     logs that the node stores copies of, SEQUENCER the logs whose records it orders. The last lines
     have the verdict and the findings of `restatectl doctor`. They do not change the exit code here.
+    LOCATION appears if a node has one.
 
     Example:
       restatectl status
@@ -65,7 +66,7 @@ async def status(
       {"nodes_config_version", "logs_version", "nodes": [{"id", "name", "host", "alive",
        "uptime_s", "disk_is_full", "clock_ahead_ms", "broken_links": [{"to", "through"}],
        "stuck_replicas", "metadata", "leader", "follower", "nodeset_member", "sequencer", "roles",
-       "log_damage"}], "differing_partitions", "verdict", "findings"};
+       "log_damage", "location"}], "differing_partitions", "verdict", "findings"};
       with --extra {"nodes", "logs", "partitions", "metadata_servers"}, each as its own command,
       and the last two
     """
@@ -112,12 +113,14 @@ def status_report(
     """The overview; nodes that the cluster controller has not seen yet are left out."""
     rows: list[tuple[CellLike, ...]] = []
     documents: list[Json] = []
+    has_locations = any(str(node.location) for node in configuration.all_nodes())
     for node in configuration.nodes_by_host():
         if node.id not in state.nodes:
             continue
         known = state.nodes[node.id]
         counts = count(node, known, logs)
-        rows.append(_row(node, known, counts, metadata.get(node.id, "")))
+        *cells, roles = _row(node, known, counts, metadata.get(node.id, ""))
+        rows.append((*cells, str(node.location), roles) if has_locations else (*cells, roles))
         documents.append(_document(node, known, counts, metadata.get(node.id)))
     document: Json = {
         "nodes_config_version": configuration.version,
@@ -125,7 +128,8 @@ def status_report(
         "nodes": documents,
         "differing_partitions": _differing_partitions(state),
     }
-    return Report(document, (title(configuration), Table(COLUMNS, tuple(rows))))
+    columns = tuple(name for name in COLUMNS if has_locations or name != "LOCATION")
+    return Report(document, (title(configuration), Table(columns, tuple(rows))))
 
 
 def _differing_partitions(state: ClusterState) -> list[int]:
@@ -191,6 +195,7 @@ def _document(node: Node, state: NodeState, counts: Counts, metadata: str | None
         "id": _generational(state.alive) if alive else plain_text(node.id),
         "name": node.name,
         "host": node.host,
+        "location": str(node.location),
         "alive": alive,
         "uptime_s": state.alive.uptime_s if alive else None,
         "disk_is_full": state.alive.disk_is_full,

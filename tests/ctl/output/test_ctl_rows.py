@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 
 from restate_node.ctl.commands import config, status
 from restate_node.ctl.commands.logs import reading as logs
@@ -45,7 +46,7 @@ from restate_node.types.log.chains import (
 )
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
+from restate_node.types.nodes import Node, NodeLocation, NodesConfiguration, Role, StorageState
 from restate_node.wire.pb import cluster_ctrl_pb2, cluster_pb2, common_pb2, metadata_server_svc_pb2
 from restate_node.wire.pb.node_ctl_svc_pb2 import IdentResponse
 
@@ -386,6 +387,17 @@ def test_status_counts_what_each_node_does() -> None:
     assert [entry["alive"] for entry in document["nodes"]] == [True, True, False]
     assert [entry["disk_is_full"] for entry in document["nodes"]] == [False, True, False]
     assert [entry["clock_ahead_ms"] for entry in document["nodes"]] == [-2000, 0, 0]
+
+
+def test_status_shows_locations() -> None:
+    """Goal: an operator sees the zone of a node that is down. How: give N3 a location."""
+    zone = NodeLocation("eu", "c")
+    located = three_nodes().edited([PlainNodeId(3)], lambda one: replace(one, location=zone))
+    report = status.status_report(located, TWO_LOGS, page_state(), {})
+    _, heads, *_, last = text_of(report)
+    assert last.index("eu.c") == heads.index("LOCATION")
+    document = json.loads(render_json(report.document))
+    assert [entry["location"] for entry in document["nodes"]] == ["", "", "eu.c"]
 
 
 def test_config_get_is_that_of_the_page() -> None:

@@ -61,6 +61,7 @@ def _node(node: Node, entry: NodeEntry | None) -> dict[str, Any]:
         "id": node.id,
         "name": node.name,
         "address": node.address,
+        "location": str(node.location),
         "release": release_of(node.binary_version),
         "roles": sorted(role.value for role in node.roles),
         "storage_state": node.storage_state.value,

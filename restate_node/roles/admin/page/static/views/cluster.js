@@ -77,7 +77,7 @@ export function nodesCard(aside) {
         "Node",
         (node) => [
           h("strong", node.name),
-          muted(` N${node.id}`),
+          muted(` N${node.id}${node.location ? ` in ${node.location}` : ""}`),
           h("small", node.roles.join(" · ")),
         ],
       ],
