@@ -7,7 +7,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -41,6 +41,7 @@ class Node(NodeProcess):
     """A node that advertises the address of its relay."""
 
     relay_port: int = 0
+    location: str = ""
 
     @property
     def address(self) -> str:
@@ -54,10 +55,11 @@ class Node(NodeProcess):
 class Cluster:
     """Methods raise ChaosFailed. Nodes die with the thread that started them."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, options: Sequence[str] = OPTIONS) -> None:
         self.joined: list[Node] = []
         self.load = Load(lambda: [node.ingress for node in self.joined])
         self._directory = directory
+        self._options = options
         self._relays = Relays()
         self._created: list[Node] = []
         self._running: list[Node] = []
@@ -67,6 +69,10 @@ class Cluster:
         for node in [self.add_node() for _ in range(NODES)]:
             self.start(node)
         self.wait_until_redundant()
+        self.start_load()
+
+    def start_load(self) -> None:
+        """Register the services, and wait for the first answers of the clients."""
         body = json.dumps({"uri": serve_here(*SERVICES)}).encode()
         status, answer = http(f"{self.joined[0].admin}/deployments", body, WITHIN_S)
         if status != 201:
@@ -81,9 +87,10 @@ class Cluster:
 
     # ------------------------------------------------------------ nodes
 
-    def add_node(self) -> Node:
+    def add_node(self, location: str = "") -> Node:
         """A new node that is not started yet."""
-        node = Node(self._directory, f"node-{len(self._created) + 1}", relay_port=free_ports(1)[0])
+        name = f"node-{len(self._created) + 1}"
+        node = Node(self._directory, name, relay_port=free_ports(1)[0], location=location)
         if COMPILER is not None:
             fit_brake(node)
         self._relays.add(node.relay_port, node.fabric_port)
@@ -106,13 +113,23 @@ class Cluster:
 
     def _start(self, node: Node, options: Iterable[str]) -> None:
         addresses = json.dumps([member.address for member in self.joined])
-        node.keys = [*OPTIONS, f"metadata-client.addresses = {addresses}", *options]
+        node.keys = [*self._options, f"metadata-client.addresses = {addresses}", *options]
+        if node.location:
+            node.keys.append(f'location = "{node.location}"')
         node.start()
 
     def kill(self, node: Node) -> None:
         self.check()
         self._running.remove(node)
         node.kill()
+
+    def stop(self, node: Node) -> None:
+        """Send SIGTERM, and wait for a clean end."""
+        self._running.remove(node)
+        node.running.terminate()
+        self.wait(f"{node.name} stops", lambda: "it runs" if node.running.poll() is None else None)
+        if code := node.running.returncode:
+            raise ChaosFailed(f"{node.name} stopped with the code {code}: {_last_line(node)}")
 
     def cut(self, node: Node, others: Iterable[Node]) -> None:
         """Cut the links between a node and these others, and heal all other links."""
@@ -137,12 +154,13 @@ class Cluster:
 
     def command(self, *arguments: str) -> str:
         """The output of a command that must succeed at the first attempt."""
-        done = self._restatectl(*arguments)
+        done = self.restatectl(*arguments)
         if done.returncode != 0:
             raise ChaosFailed(f"restatectl {' '.join(arguments)} failed: {_complaint(done)}")
         return done.stdout
 
-    def _restatectl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+    def restatectl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run a command that may fail."""
         addresses = ",".join(node.address for node in self._running)
         try:
             done = subprocess.run(
@@ -163,7 +181,7 @@ class Cluster:
         return done
 
     def _ask(self, judge: Callable[[Any], str | None], *arguments: str) -> str | None:
-        done = self._restatectl(*arguments, "--json")
+        done = self.restatectl(*arguments, "--json")
         return _complaint(done) if done.returncode else judge(json.loads(done.stdout))
 
     # ------------------------------------------------------------ waits
@@ -230,7 +248,7 @@ class Cluster:
         """Compare the replicas. Only the answer `unknown` is worth another attempt."""
 
         def obstacle() -> str | None:
-            done = self._restatectl("partitions", "verify", "--json")
+            done = self.restatectl("partitions", "verify", "--json")
             rows = json.loads(done.stdout or "{}").get("partitions", [])
             if different := [row["partition"] for row in rows if row["result"] == "different"]:
                 raise ChaosFailed(f"the replicas of the partitions {different} differ")
