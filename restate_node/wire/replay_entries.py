@@ -17,7 +17,7 @@ __all__ = ["completion_of", "fence", "label", "label_of", "step_of", "unreadable
 
 NAME_CHARACTERS_MAX: Final = 100
 _FENCE_NAME: Final = "end of a replay check, which is no error"
-"""Services may log the mismatch at the fence, with this name."""
+"""The fence clears this key of the state, which no handler uses."""
 _FENCE: Final = pb.ClearStateCommandMessage(key=_FENCE_NAME.encode(), name=_FENCE_NAME)
 
 

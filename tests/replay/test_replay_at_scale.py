@@ -62,8 +62,11 @@ def open_invocations(node: NodeProcess) -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_many_are_checked_while_calls_go_on(tmp_path: Path) -> None:
+def test_many_are_checked_while_calls_go_on(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """Goal: memory is bounded, and calls are answered. Method: measure during the check."""
+    caplog.set_level("CRITICAL", "restate")  # Otherwise pytest keeps a traceback for each fence.
     with shop.cluster(tmp_path, 1) as [node]:
         address = shop.register(node, serve_here(approvals, shop.greeter))
         open_invocations(node)

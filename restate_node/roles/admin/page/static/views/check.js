@@ -122,8 +122,10 @@ const examples = ({ subject, ids }) =>
   );
 
 const COLUMNS = [
-  ["Handler", ({ handler }) => h("strong", handler)],
-  ["Concerns", (group) => count(group.count, NOUNS[group.subject])],
+  [
+    "Handler",
+    (group) => [h("strong", group.handler), h("p", count(group.count, NOUNS[group.subject]))],
+  ],
   ["Reason", reason, "wide"],
   ["Such as", examples, "wide"],
 ];
