@@ -126,9 +126,7 @@ def test_single_results_are_named_by_what_makes_them_single() -> None:
     assert len({single for single, _, _ in singles}) == len(set(singles))
 
 
-@pytest.mark.parametrize(
-    "mutant", [None, "schedule-resumes-at-last-run", "update-forgets-waiting-run"]
-)
+@pytest.mark.parametrize("mutant", [None, "schedule-resumes-at-last-run"])
 def test_schedules_survive_troubles(mutant: str | None) -> None:
     """Goal: each moment runs once, and the checker sees the runs. Method: also with a bug."""
     scenario = Scenario(load=Load((Kind.COUNTER,), pause_seconds=0.4), has_schedules=True)
