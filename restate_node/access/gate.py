@@ -108,7 +108,7 @@ class Visit:
 
     @property
     def name(self) -> str | None:
-        """None unless the caller has proved it."""
+        """The name of the caller, if it has proved it."""
         return self.caller.name if isinstance(self.caller, Principal) else None
 
     @property
@@ -126,7 +126,7 @@ class Visit:
         return self._gate.mode is not _REQUIRE or self.caller.denial(role, service) is None
 
     def require(self, role: AccessRole, service: str | None = None) -> None:
-        """Raises Denied. `service` is the one that the caller invokes."""
+        """Raise Denied unless the caller has the role, for the `service` that it invokes."""
         mode = self._gate.mode
         if mode is not _OFF and (denial := self.caller.denial(role, service)) is not None:
             self.report(denial, is_enforced=mode is _REQUIRE)

@@ -200,7 +200,7 @@ class Appender:
     # ------------------------------------------------------------ streaming
 
     def _end_turn(self) -> None:
-        """After the last turn, send the gathered batches as one."""
+        """Count a turn, and send the gathered batches as one after the last."""
         self._turns_left -= 1
         if self._turns_left:
             self._loop.call_soon(self._end_turn)

@@ -438,8 +438,8 @@ class Bifrost:
         return choice.nodes
 
     async def _trim_segment(self, log: LogId, chain: Chain, segment: Segment, point: Lsn) -> None:
-        """If a whole segment has no write quorum, drop it from the chain: a dead node must not keep
-        all later records. Its log servers delete theirs when they see the chain.
+        """Trim one segment. If a whole segment has no write quorum, drop it from the chain: a dead
+        node must not keep all later records. Its log servers delete theirs when they see the chain.
         """
         if isinstance(segment, SealMarker) or segment.base_lsn > point:
             return

@@ -110,7 +110,7 @@ class SegmentMover:
         )
 
     async def _move(self, move: SegmentMove) -> None:
-        """Raises RepairRefused, TargetFailed, LogUnavailable."""
+        """Seal, copy and switch a segment. Raises RepairRefused, TargetFailed, LogUnavailable."""
         work, generations = move.work, self._generations(move)
         await self._seal(move)
         trim_point = await self._copy(move)

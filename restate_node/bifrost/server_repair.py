@@ -75,7 +75,7 @@ class OwnLogServer(Protocol):
 
 
 class OwnVote(Protocol):
-    """This node's membership in the metadata cluster."""
+    """The vote of this node in the metadata cluster."""
 
     @property
     def has_lost_vote(self) -> bool: ...

@@ -73,7 +73,7 @@ class Destination:
 
     @property
     def shown_uri(self) -> str:
-        """For failures and traces."""
+        """The address without credentials, for failures and traces."""
         return without_credentials(self.deployment.uri)
 
     def head(self, invocation: RawInvocationId, key: str = "", trace: Headers = ()) -> RequestHead:

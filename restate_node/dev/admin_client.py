@@ -24,7 +24,7 @@ class AdminFailed(Exception):
 
 
 class AdminClient:
-    """Each method raises AdminFailed."""
+    """Calls the admin API of the node. Each method raises AdminFailed."""
 
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self._http = http

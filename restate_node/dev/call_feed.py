@@ -49,7 +49,7 @@ class NewRows:
         self._seen: list[Json] = []
 
     async def read(self) -> list[Json]:
-        """Raises AdminFailed."""
+        """The rows that have changed. Raises AdminFailed."""
         since = moment_text(self._since_ms)
         rows = await self._admin.rows(self._query.format(since=since, limit=ROWS_MAX))
         new = [row for row in rows if row not in self._seen]

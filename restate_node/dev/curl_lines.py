@@ -21,7 +21,7 @@ _PLAIN: Final[Json] = {
 
 
 def curl_lines(ingress_url: str, services: Sequence[Json]) -> Iterator[str]:
-    """For the public handlers of these services, as the admin API describes them."""
+    """Commands that call the public handlers of services from the admin API."""
     for service in services:
         key = "" if service["ty"] == "Service" else "/KEY"
         for handler in service["handlers"]:

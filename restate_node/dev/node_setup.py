@@ -49,7 +49,7 @@ class NodeSetup:
 
 
 def node_setup(directory: Directory, config: str | None, loopback: str) -> NodeSetup:
-    """Raises DevError if the user's options are wrong."""
+    """How to start the node. Raises DevError if the user's options are wrong."""
     flags = [
         *("--base-dir", str(directory.path.absolute())),
         *("--node-name", NODE_NAME),

@@ -57,7 +57,7 @@ class LinkedIngress:
     async def request(
         self, method: str, path: str, headers: Mapping[str, str], content: bytes
     ) -> IngressAnswer:
-        """Raises EmbeddingError."""
+        """Send a request to the ingress. Raises EmbeddingError."""
         fields = [(TICKET_HEADER, self._new_ticket()), ("content-length", str(len(content)))]
         fields += ((name.lower(), value) for name, value in headers.items())
         answer = await self._link.ask(method, f"/{path.removeprefix('/')}", fields, content)

@@ -154,7 +154,9 @@ class KeptLink:
         )
 
     async def _is_admitted(self, dialed: Dialed) -> bool:
-        """False if that node stops or has died. Raises EmbeddingError if it refuses."""
+        """Ask the node to admit this process. False if it stops or has died; EmbeddingError if it
+        refuses.
+        """
         link, is_admitted = dialed.link, False
         try:
             self._spawn(relay_log(link))

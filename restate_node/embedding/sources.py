@@ -14,8 +14,9 @@ from restate_node.runtime.asgi_calls import endpoint_of
 
 
 def source_digests(application: object) -> dict[str, str]:
-    """One for each loaded module that is no library. An installed package counts if it has a
-    handler. Processes of one application load different modules, so the digests are not combined.
+    """Digests of the application's code. One for each loaded module that is no library. An
+    installed package counts if it has a handler. Processes of one application load different
+    modules, so the digests are not combined.
     """
     with_handlers, standard = _packages_with_handlers(application), sysconfig.get_path("stdlib")
     digests: dict[str, str] = {}

@@ -145,7 +145,8 @@ class Fabric:
         self._pool.reroute(detours)
 
     def seek_detours(self) -> None:
-        """Until `reroute`, try a relay of any connected node when a direct connection fails.
+        """Allow relays without gossip. Until `reroute`, try a relay of any connected node when a
+        direct connection fails.
 
         A node that starts has no gossip yet, and must reach the leader of the metadata servers.
         """

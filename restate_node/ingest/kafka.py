@@ -236,7 +236,7 @@ class _GroupConsumer:
 
 
 def _commit(consumer: Consumer, offsets: list[TopicPartition]) -> None:
-    """Raises KafkaException, also if this consumer no longer owns the partitions."""
+    """Commit the offsets. Raises KafkaException, also for partitions that have moved."""
     for each in consumer.commit(offsets=offsets, asynchronous=False):
         if each.error is not None:
             raise KafkaException(each.error)

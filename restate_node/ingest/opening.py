@@ -56,7 +56,9 @@ class Opener:
     async def open(
         self, partitions: Sequence[Partition], topics: Mapping[str, Topic]
     ) -> dict[Partition, Opening]:
-        """Raises CannotIngest if an operator must decide, and KafkaException."""
+        """Decide where each partition continues. Raises CannotIngest if an operator must decide,
+        and KafkaException.
+        """
         openings = dict.fromkeys(partitions, Opening(Series()))
         if not (delivered := await self._delivered(partitions)):
             return openings

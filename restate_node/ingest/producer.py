@@ -75,7 +75,7 @@ class Producer:
         self._may_write.set()
 
     def pass_over(self, end: int) -> None:
-        """No more records come below this offset."""
+        """Note that no more records come below this offset."""
         self._end = end
         self._report()
 

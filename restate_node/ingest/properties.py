@@ -26,7 +26,9 @@ _ONLY_FOR_JAVA: Final = re.compile(
 
 
 def parse_properties(content: bytes) -> list[tuple[str, str]]:
-    """Raises ValueError, which names the line but not its text: that may be a password."""
+    """Read a file of properties. Raises ValueError, which names the line but not its text: that may
+    be a password.
+    """
     properties: list[tuple[str, str]] = []
     for number, line in _lines(_decoded(content)):
         if (entry := _ENTRY.fullmatch(line)) is None:

@@ -55,7 +55,7 @@ class Template:
 
     @staticmethod
     def parse_key(text: str) -> Template:
-        """As `parse`, but a key may contain other braces, as a GUID does. They stay as written."""
+        """Read the template of a key. Other braces, such as those of a GUID, stay as written."""
         with suppress(ValueError):
             return Template.parse(text)
         parts: list[str | _Placeholder] = []
@@ -67,7 +67,7 @@ class Template:
 
     @staticmethod
     def parse(text: str) -> Template:
-        """Raises ValueError. An unknown placeholder would send all records to one place."""
+        """Read a template. Raises ValueError, also for an unknown placeholder."""
         parts: list[str | _Placeholder] = []
         try:
             for literal, name, header, conversion in Formatter().parse(text):
@@ -93,7 +93,7 @@ class Template:
         return "".join(part if isinstance(part, str) else "x" for part in self.parts)
 
     def fill(self, key: bytes | None, headers: Mapping[str, str]) -> str:
-        """Raises BadRecord."""
+        """The text for one record. Raises BadRecord."""
         return "".join(p if isinstance(p, str) else p.value(key, headers) for p in self.parts)
 
 

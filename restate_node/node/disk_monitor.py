@@ -36,7 +36,7 @@ overloaded does not blame its disk."""
 
 
 class DiskMonitor:
-    """One for each node of a cluster."""
+    """Probes the disk of this node, and reports its state to the others."""
 
     def __init__(self, node: BareNode, membership: Membership) -> None:
         self._node = node
@@ -72,7 +72,7 @@ class DiskMonitor:
         return leader.node in self._membership.alive.value
 
     async def _run(self, store_wait_s: Callable[[], float]) -> None:
-        """Cancellation abandons the probe."""
+        """Probe the disk in rounds. Cancellation abandons the probe."""
         while True:
             if not self._peers():
                 self._publish(0.0, 0.0)

@@ -30,7 +30,7 @@ _decoder: Final = msgspec.msgpack.Decoder(tuple[bool, HashCopy | ReadRows | Repl
 
 
 def start_job_process(directory: Path) -> RealCoprocess:
-    """For the stores below that directory. Raises OSError."""
+    """Start a process for jobs on the stores below that directory. Raises OSError."""
     return RealCoprocess(PROGRAM, {DIRECTORY_VARIABLE: str(directory.absolute())})
 
 

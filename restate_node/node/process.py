@@ -436,7 +436,7 @@ async def _caught_up(node: Node) -> Sequence[ProcessorStatus]:
 
 
 def exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
-    """Also logs why the node has stopped."""
+    """Log why the node has stopped, and return the exit code."""
     if cause.error is None:
         logger.info("stopped", reason=cause.reason)
         return EXIT_OK

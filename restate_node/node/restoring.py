@@ -74,7 +74,7 @@ class Founding(msgspec.Struct, frozen=True):
 
 
 class Restorer:
-    """One for each node."""
+    """Founds a cluster from a backup, on this node."""
 
     def __init__(self, node: BareNode) -> None:
         self._node = node

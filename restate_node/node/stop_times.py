@@ -16,7 +16,7 @@ from restate_node.types.options.node import NodeOptions
 
 @dataclass(frozen=True, slots=True)
 class StopTimes:
-    """Each counts from the beginning of the stop."""
+    """The deadlines of a stop, counted from its beginning."""
 
     requests_s: float
     processes_s: float

@@ -329,7 +329,7 @@ class SimulatedRun:
         self.recorder.add(Observed(self.recorder.now()))
 
     def _is_well(self) -> bool:
-        """While a node still suspects another one, two controllers may move partitions."""
+        """Whether all partitions are led, and no node suspects another one."""
         led: set[int] = set()
         for life in self.world.lives:
             if life.node.running is None or _suspects(life.node.running.membership):
@@ -372,7 +372,7 @@ class SimulatedRun:
         self.recorder.add(QuietEnded(self.recorder.now()))
 
     async def _cut_a_link(self) -> None:
-        """In some runs: one link is cut, nothing else is wrong, and clients call at both ends."""
+        """Cut one link in some runs, while nothing else is wrong and clients call at both ends."""
         hosts = [] if self._is_beyond else [life.host for life in self.world.lives]
         for cut in plan_cut_alone(self.loop.streams.stream("cut"), hosts, beside_cut.CUT_SECONDS):
             for life in self.world.lives:
@@ -381,7 +381,7 @@ class SimulatedRun:
             await carry_out([cut], self.world, self.recorder)
 
     async def _fail_a_disk(self) -> None:
-        """In some runs: one disk hangs or is slow, and nothing else is wrong."""
+        """Let one disk hang or be slow in some runs, while nothing else is wrong."""
         rng, hosts = self.loop.streams.stream("failing disk"), self.world.hosts
         if (
             beside_failing_disk.is_tolerated(self.world)

@@ -44,7 +44,7 @@ class Simulator:
     """Prints what only all seeds together show, and returns whether that is good."""
 
     def mutants(self) -> Mapping[str, Mutant]:
-        """By name. The source tree has them, and an installed package has none."""
+        """The planted bugs by name. The source tree has them, and an installed package has none."""
         if self.mutants_module is None or find_spec("restate_node.sim.mutants") is None:
             return {}
         return import_module(f"restate_node.sim.mutants.{self.mutants_module}").MUTANTS

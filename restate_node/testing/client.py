@@ -357,7 +357,7 @@ class Invocation:
 
     @property
     def content_type(self) -> str | None:
-        """That of its result."""
+        """The content type of its result."""
         return self.payloads.content_type
 
     @property

@@ -299,8 +299,9 @@ class Cluster(Client):
         self._waiting.cancel()
 
     async def watch_failures(self) -> None:
-        """In real time, a retry policy may take an hour to give up. So this interrupts a test that
-        waits for an answer while a handler keeps raising. Runs until it is cancelled.
+        """Report handlers that keep failing. In real time, a retry policy may take an hour to give
+        up. So this interrupts a test that waits for an answer while a handler keeps raising. Runs
+        until it is cancelled.
         """
         looks: dict[object, int] = {}
         while True:

@@ -98,7 +98,7 @@ def hash_of(token: str) -> str:
 
 
 def parse_roles(names: Iterable[str]) -> tuple[AccessRole, ...]:
-    """Each role once. Raises ValueError."""
+    """The named roles, each once. Raises ValueError."""
     try:
         return tuple(dict.fromkeys(AccessRole(name.strip().lower()) for name in names))
     except ValueError:

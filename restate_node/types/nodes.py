@@ -241,7 +241,7 @@ class NodesConfiguration:
         return tuple(sorted(self._by_name.values(), key=lambda node: node.id))
 
     def nodes_by_host(self) -> tuple[Node, ...]:
-        """Like `all_nodes`, but the nodes of each host follow its first."""
+        """All nodes, with those of each host after its first."""
         return tuple(node for nodes in by_host(self.all_nodes()).values() for node in nodes)
 
     def further_members(self, first: Node) -> tuple[Node, ...]:

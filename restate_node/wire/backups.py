@@ -41,7 +41,9 @@ def encode_manifest(manifest: msgspec.Struct) -> bytes:
 
 
 def decode_manifest(data: bytes, kind: type[Manifest], name: str) -> Manifest:
-    """Raises DamagedBackup, and BackupError for a newer format. Both name the file."""
+    """Decode a manifest. Raises DamagedBackup, and BackupError for a newer format. Both name the
+    file.
+    """
     try:
         if (reason := objection(msgspec.json.decode(data, type=_Versioned).format)) is not None:
             raise BackupError(f"{name} has {reason}")
@@ -59,7 +61,7 @@ def encode_runs(runs: Sequence[ArchivedRun]) -> bytes:
 
 
 def decode_runs(data: bytes, name: str) -> list[ArchivedRun]:
-    """Raises DamagedBackup."""
+    """Decode the records of an increment. Raises DamagedBackup."""
     try:
         return msgspec.msgpack.decode(zstandard.decompress(data), type=list[ArchivedRun])
     except (zstandard.ZstdError, *UNDECODABLE) as error:

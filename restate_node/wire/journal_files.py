@@ -136,7 +136,7 @@ def _decoded(line: bytes, number: int) -> Journal:
 
 
 def _journal(line: _Line) -> Journal:
-    """Raises ValueError."""
+    """The journal of one line. Raises ValueError."""
     if line.handler_kind not in _KINDS:
         raise ValueError(f"handler_kind is none of {', '.join(_KINDS)}")
     entries = tuple(Entry(entry.code, entry.message) for entry in line.entries)

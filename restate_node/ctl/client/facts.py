@@ -58,7 +58,7 @@ def _links(cluster: Cluster, nodes: Iterable[Node]) -> dict[str, Link]:
 
 
 def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFacts:
-    """From the operator's machine, an advertised address may lead to another cluster."""
+    """Drop `direct` if an advertised address has led to another cluster."""
     is_other = direct.layout and first.layout and direct.layout.identity != first.layout.identity
     return first if is_other else direct
 

@@ -18,7 +18,7 @@ RETRY_PAUSE_S: Final = 1.0
 
 
 async def read_page(cluster: Cluster, log: int, first: int, last: int) -> ReadLogResponse:
-    """From the first node that can read it. Raises CtlError."""
+    """Read a page from the first node that can. Raises CtlError."""
     request = ReadLogRequest(log_id=log, from_lsn=first, to_lsn=last)
     try:
         return await cluster.try_each(OperatorSvc.ReadLog, request)
@@ -36,7 +36,7 @@ async def tail_of(cluster: Cluster, log: int) -> int:
 async def pages(
     cluster: Cluster, log: int, first: int, last: int
 ) -> AsyncIterator[ReadLogResponse]:
-    """At least one page. They end at `last`, or at the first tail that a node has found."""
+    """Read at least one page, up to `last` or to the first tail that a node has found."""
     while True:
         page = await read_page(cluster, log, first, last)
         yield page

@@ -62,7 +62,7 @@ class TlsTunnel:
                 await _copy(from_node, writer, writer.close)
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Raises OSError, also for a certificate that is not accepted."""
+        """Connect with TLS. Raises OSError, also for a certificate that is not accepted."""
         context = _context(self._tls)
         reader, writer = await asyncio.open_connection(self._host, self._port, ssl=context)
         self._resources.callback(writer.transport.abort)

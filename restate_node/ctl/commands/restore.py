@@ -131,7 +131,7 @@ def _failure_text(failure: CallFailed) -> str:
 
 
 async def _wait_for_replicas(link: Link, summary: RestoreSummary) -> None:
-    """Until then, the founder has the only copy of some partitions."""
+    """Wait until the founder no longer has the only copy of any partition."""
     wanted, steps = ReplicationProperty.parse(summary.replication), Steps()
     waiting = [PartitionId(number) for number in range(summary.partitions)]
     while waiting:

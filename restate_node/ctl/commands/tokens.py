@@ -118,7 +118,7 @@ def _words(values: list[str]) -> tuple[str, ...]:
 
 
 def _expiry(text: str, now_ms: int) -> int:
-    """In whole seconds, as the file has it."""
+    """The time at which a token expires, in whole seconds as the file has it."""
     try:
         at_ms = now_ms + parse_duration_ms(text)
     except ValueError:

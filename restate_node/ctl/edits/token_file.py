@@ -24,7 +24,7 @@ from restate_node.types.access import TOKENS_MAX, TokenEntry, parse_tokens, toke
 
 
 def read_tokens(path: Path) -> list[TokenEntry]:
-    """Raises CtlError."""
+    """The entries of the file. Raises CtlError."""
     try:
         data = path.read_bytes()
         encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
@@ -54,7 +54,7 @@ def edited_tokens(path: Path, *, may_create: bool = False) -> Generator[list[Tok
 
 
 def _replace(target: Path, text: str) -> None:
-    """Raises OSError."""
+    """Replace the file atomically. Raises OSError."""
     old = target.with_name(f".{target.name}.old")
     old.unlink(missing_ok=True)
     with suppress(OSError):

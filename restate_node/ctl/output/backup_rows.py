@@ -95,7 +95,7 @@ class Reports(Generic[Result]):
             self._steps.show(report.step, report.done, report.total)
 
     def result(self) -> Result:
-        """Raises CtlError."""
+        """The decoded result. Raises CtlError."""
         try:
             return msgspec.json.decode(self._result or "", type=self._kind)
         except UNDECODABLE as error:
@@ -158,7 +158,7 @@ def created_report(full: ListedFull) -> Report:
 
 
 def verification_report(found: Verification) -> Report:
-    """Each problem makes the command fail."""
+    """The result of a verification. Each problem makes the command fail."""
     replayed_to = None if found.replayed_to_ms is None else moment_text(found.replayed_to_ms)
     document: Json = {
         "ok": not found.problems,
@@ -177,7 +177,7 @@ def verification_report(found: Verification) -> Report:
 
 
 def drill_report(drill: Drill) -> Report:
-    """Each problem makes the command fail."""
+    """The result of a drill. Each problem makes the command fail."""
     found = drill.found
     restored_to = None if found.replayed_to_ms is None else moment_text(found.replayed_to_ms)
     document: Json = {

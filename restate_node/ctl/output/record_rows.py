@@ -69,7 +69,7 @@ class RecordDocuments:
     with_payloads: bool
 
     def of(self, stretch: LogStretch) -> Iterator[Document]:
-        """One for each record, or one for a gap."""
+        """The documents of a stretch: one for each record, or one for a gap."""
         head = {"lsn": stretch.first_lsn, "at": None}
         if stretch.is_trimmed:
             yield head | {"type": "trim-gap", "last_lsn": stretch.last_lsn}
@@ -101,7 +101,7 @@ class RecordDocuments:
         }
 
     def _fields(self, struct: msgspec.Struct) -> Document:
-        """Without the fields that are absent or empty."""
+        """The fields of a struct, except those that are absent or empty."""
         fields = msgspec.structs.asdict(struct).items()
         return {name: self._value(name, value) for name, value in fields if value not in (None, ())}
 

@@ -39,7 +39,7 @@ STANDINGS = Columns[Standing](
 
 
 def explanation(found: ExplainInvocationResponse, times: TimeStyle) -> list[str]:
-    """Each is one line, whatever users have named their keys, steps and errors."""
+    """Why an invocation waits. No name of a key, step or error can break a line."""
     first, *others = found.chain
     lines = [f"{first.id} {_clause(first, times)}"]
     lines += [f"{one.id} ({one.target}) {_clause(one, times)}" for one in others]

@@ -11,7 +11,7 @@ from restate_node.types.options.settings import HIDDEN, Kind, walk
 
 
 async def read_details(live: LiveSettings, metrics_page: PageHandler) -> Details:
-    """Without secrets, the ids of access keys, and the headers that the node sends."""
+    """The node's details, without secrets, ids of access keys, and the headers that it sends."""
     texts = option_texts(live.options)
     for key, about, value in walk(live.options):
         if value and (about.kind is Kind.HEADERS or key.endswith("access-key-id")):

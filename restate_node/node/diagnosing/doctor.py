@@ -30,7 +30,7 @@ FACTS_ONLY: Final = GetFacts()
 
 
 class Doctor:
-    """Every node has one. An admin node also runs `watch`."""
+    """Collects the facts of the cluster, on any node. An admin node also runs `watch`."""
 
     def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
         self.own = OwnFacts(node, running)
@@ -62,7 +62,7 @@ class Doctor:
         )
 
     async def recent(self) -> ClusterFacts:
-        """As `collect`, at a cost that does not grow with the number of callers."""
+        """Recent facts, at a cost that does not grow with the number of callers."""
         clock = self._node.ports.clock
         async with self._collecting:
             if self._recent is None or clock.monotonic() - self._recent[0] > FRESH_S:
@@ -71,7 +71,7 @@ class Doctor:
             return self._recent[1]
 
     async def watch(self) -> None:
-        """Until cancelled. These rounds also give the nodes their earlier values."""
+        """Diagnose in rounds until cancelled. They also give the nodes their earlier values."""
         await self._node.ready.until(bool)
         self._node.ports.meters.readers.append(self._read)
         findings = OpenFindings()

@@ -54,7 +54,7 @@ class OwnFacts:
         self._shared: tuple[NodeOptions, dict[str, str]] | None = None
 
     async def read(self, request: GetFacts) -> NodeFacts:
-        """Cancellation-safe."""
+        """The facts of this node. Cancellation-safe."""
         node, running = self._node, self._running()
         me, server = node.cache.me, node.metadata_server
         facts = NodeFacts(

@@ -47,7 +47,7 @@ class LogRelay(io.StringIO):
                 reader.send(f"{self._lines.popleft()}\n".encode())
 
     def save(self) -> None:
-        """At the end, write the lines that no process has got to the node's own file."""
+        """Write the lines that no process has got to the node's own file, at the end."""
         self.send()
         with suppress(OSError):
             while self._lines:

@@ -102,7 +102,7 @@ class _Embedded:
         self._stop = stop
 
     async def run(self, resources: ExitStack) -> None:
-        """Raises the reason if the node cannot start, or fails."""
+        """Run the node. Raises the reason if it cannot start, or fails."""
         if reason := why_not_embedded(self._home):
             raise StartError(reason)
         make_durable(self._home)
@@ -142,7 +142,7 @@ class _Embedded:
             logger.warning(line)
 
     async def _serve(self, node: Node, hosting: Hosting, code: RunningCode) -> None:
-        """Only this user can open a link, so its calls need no token."""
+        """Serve the links. Only this user can open one, so its calls need no token."""
         text = config_text(self._wishes)
 
         def runs_with(wishes: NodeWishes) -> bool:

@@ -57,7 +57,7 @@ def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
 def member_processes(
     options: NodeOptions, data_plane: DataPlane, plan: MemberPlan
 ) -> RealProcesses | None:
-    """None if the host has one member."""
+    """What starts the further members; None if the host has one member."""
     if not plan.further:
         return None
     count, stop_s = plan.further[-1] - 1, options.shutdown_timeout_ms / 1000
@@ -65,7 +65,7 @@ def member_processes(
 
 
 def supervise(first: BareNode, processes: RealProcesses, plan: MemberPlan) -> MemberSupervisor:
-    """Each member starts with the options that are in force then."""
+    """The supervisor, which starts each member with the options that are in force then."""
 
     def start_member(number: int) -> ChildProcess:
         options = first.live.options

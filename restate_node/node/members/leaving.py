@@ -36,7 +36,7 @@ FAILURES: Final = (GrpcError, MetadataError, StoreError)
 
 
 class Leaving:
-    """For one further member. It runs in the first."""
+    """Retires one further member. It runs in the first."""
 
     def __init__(self, first: BareNode, running: RunningNode, number: int) -> None:
         self._first = first
@@ -50,7 +50,7 @@ class Leaving:
 
     @property
     def node(self) -> Node | None:
-        """Its entry in the nodes configuration."""
+        """The member's entry in the nodes configuration."""
         return self._first.cache.nodes.value.by_name(self._name)
 
     async def fate(self, *, is_wanted: bool) -> Fate:

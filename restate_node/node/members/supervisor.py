@@ -94,7 +94,7 @@ class _Member:
                 retiring.cancel()
 
     async def _retire(self, leaving: Leaving) -> None:
-        """It has no clients and nothing to hand over. Its removal would make it log an error."""
+        """Empty the member, then kill it: it would log its own removal as an error."""
         await leaving.empty()
         self.kill()
 
@@ -129,7 +129,7 @@ class _Member:
     async def ask(
         self, request: msgspec.Struct, answer: type[Answer], timeout_s: float = ANSWER_TIMEOUT_S
     ) -> Answer | None:
-        """None if it does not answer."""
+        """The member's answer, or None."""
         try:
             return await self._first.fabric.call(
                 self._process.address, request, answer, timeout_s=timeout_s
@@ -139,7 +139,7 @@ class _Member:
             return None
 
     def load(self) -> int | None:
-        """Its connections, if it serves with the newest services and settings."""
+        """The number of its connections, if it serves with the newest services and settings."""
         first, last = self._first, self._last
         if last is None or not last.is_serving or self.has_ended or self._leaving is not None:
             return None

@@ -17,17 +17,17 @@ FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 def tokens_file(options: NodeOptions) -> str | None:
-    """None also while no port checks tokens."""
+    """The path of the tokens, if any port checks them."""
     return options.auth.tokens_file if options.checks_tokens else None
 
 
 def key_set_file(options: NodeOptions) -> str | None:
-    """None also while no port checks tokens."""
+    """The path of the key set, if any port checks tokens."""
     return options.auth.jwt.jwks_file if options.checks_tokens else None
 
 
 def read_tokens(options: NodeOptions, *, may_be_blank: bool = True) -> tuple[TokenEntry, ...]:
-    """Raises ConfigError."""
+    """The entries of the tokens file. Raises ConfigError."""
     if (path := tokens_file(options)) is None:
         return ()
     if not os.path.lexists(path):
@@ -43,7 +43,7 @@ def read_tokens(options: NodeOptions, *, may_be_blank: bool = True) -> tuple[Tok
 
 
 def read_key_set(options: NodeOptions) -> bytes:
-    """Empty without such a file. Raises ConfigError."""
+    """The content of the key set's file; empty without one. Raises ConfigError."""
     if (path := key_set_file(options)) is None:
         return b""
     with _reading("auth.jwt.jwks-file", path):
@@ -51,7 +51,7 @@ def read_key_set(options: NodeOptions) -> bytes:
 
 
 def checked_key_set(options: JwtOptions, key_set: bytes) -> bytes:
-    """Raises ValueError unless it has a key for one of the algorithms, or no key at all."""
+    """Return the key set. Raises ValueError if it has keys, but none for the algorithms."""
     from restate_node.runtime.real.signed_tokens import TokenVerifier
 
     if not key_set:

@@ -38,7 +38,7 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class LiveSettings:
-    """One for each process."""
+    """The settings that are in force in this process."""
 
     def __init__(self, options: NodeOptions, clock: Clock, meters: Meters) -> None:
         self.settings = Watch(Settings(options))

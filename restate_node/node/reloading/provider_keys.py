@@ -28,7 +28,7 @@ PAUSE_S_MIN: Final = 5.0
 
 
 class ProviderKeys:
-    """Runs in the first member of a host."""
+    """Keeps the keys of the identity provider current, in the first member of a host."""
 
     def __init__(self, live: LiveSettings) -> None:
         self._live = live
@@ -37,7 +37,7 @@ class ProviderKeys:
         """The first request has ended, or none is needed."""
 
     async def run(self) -> None:
-        """Until cancelled. Without an address, it only waits for one."""
+        """Fetch the keys until cancelled. Without an address, wait for one."""
         watch, now_s = self._live.settings, asyncio.get_running_loop().time
         if not _is_wanted(watch.value):
             self.has_tried.set()
@@ -80,7 +80,7 @@ class ProviderKeys:
 
 
 async def _fetch(url: str) -> bytes:
-    """Raises ValueError and TimeoutError."""
+    """Download the key set. Raises ValueError and TimeoutError."""
     await import_in_thread("restate_node.runtime.real.key_download")
     from restate_node.runtime.real.key_download import download_key_set
 

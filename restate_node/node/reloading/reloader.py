@@ -72,7 +72,7 @@ def first_settings(options: NodeOptions) -> Settings:
 
 
 class Reloader:
-    """Runs in the first member of a host."""
+    """Applies changed files of the configuration, in the first member of a host."""
 
     def __init__(self, live: LiveSettings, file: ConfigFile | None) -> None:
         self._live = live
@@ -93,7 +93,7 @@ class Reloader:
         self._asked.set()
 
     async def run(self) -> None:
-        """Until cancelled. Without files, it only waits for `ask`."""
+        """Reload when a file changes or `ask` is called, until cancelled."""
         seen: _Stamps = {}
         loaded: _Stamps = {}
         while True:
@@ -199,7 +199,7 @@ class Reloader:
 
 
 def _settings(options: NodeOptions, known: Settings) -> Settings:
-    """Raises ConfigError and CertificateError, but not for the options in force."""
+    """Read the files of changed options. Raises ConfigError and CertificateError."""
     if options.tls != known.options.tls and options.has_tls:
         Certificates(options.tls)
     has_tokens = tokens_file(options) == tokens_file(known.options)
@@ -226,7 +226,7 @@ def _or_last_good(read: Callable[[], Content], last_good: Content | None) -> Con
 
 
 def _provider(options: NodeOptions) -> tuple[str, tuple[str, ...]] | None:
-    """While it stays the same, the keys that `provider_keys` has fetched stay valid."""
+    """What identifies the provider. Fetched keys stay valid while it is the same."""
     jwt = options.auth.jwt
     return None if jwt.jwks_url is None else (jwt.jwks_url, jwt.algorithms)
 

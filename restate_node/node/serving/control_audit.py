@@ -41,7 +41,7 @@ _SECRET: Final = re.compile(r"secret|token|password|credential")
 
 
 class ControlAudit:
-    """One for the control plane of a node."""
+    """Writes the audit trail of the control plane."""
 
     def __init__(self, name_of: Callable[[RequestSender], str], clock: Clock) -> None:
         self._name_of = name_of

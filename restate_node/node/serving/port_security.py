@@ -100,7 +100,7 @@ class PortSecurity:
         live.follow(look)
 
     def facts(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> SecurityFacts:
-        """For a diagnosis."""
+        """What a diagnosis needs to know of certificates and tokens."""
         expiries = () if self.certificates is None else self.certificates.expiries()
         return SecurityFacts(
             expiries, tuple(self.open_ports(addresses, options)), is_side_door_open(options)

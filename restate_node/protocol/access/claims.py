@@ -28,7 +28,7 @@ _LOGOUT_EVENT: Final = "http://schemas.openid.net/event/backchannel-logout"
 
 
 def principal_of(claims: Mapping[str, Any], options: JwtOptions) -> Principal:
-    """Raises InvalidToken."""
+    """The caller that the claims describe. Raises InvalidToken."""
     if "cnf" in claims:
         raise InvalidToken("its claim cnf binds it to a key: get a bearer token")
     if isinstance(events := claims.get("events"), dict) and _LOGOUT_EVENT in events:
@@ -48,7 +48,7 @@ def principal_of(claims: Mapping[str, Any], options: JwtOptions) -> Principal:
 
 
 def _name(claims: Mapping[str, Any], name_claim: str) -> str:
-    """Raises InvalidToken."""
+    """The name of the caller. Raises InvalidToken."""
     for path in (name_claim, *_OTHER_NAMES):
         found = _claim(claims, path)
         if found is None or found == "":

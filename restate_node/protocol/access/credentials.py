@@ -50,7 +50,7 @@ def cookies_for(token: str) -> dict[str, str]:
 
 
 def credentials_of(headers: Fields) -> list[tuple[bytes, bytes]]:
-    """Only the Authorization header and the cookie of the web page."""
+    """The Authorization header and the cookie of the web page, out of all headers."""
     found = [header for header in headers if header[0] == b"authorization"]
     if (token := cookie_token(headers)) is not None:
         found.append((b"cookie", _STARTS[0] + token))

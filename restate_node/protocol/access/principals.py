@@ -55,7 +55,7 @@ class Principal(msgspec.Struct, frozen=True):
     """The roles as a signed token has them, also those that mean nothing here."""
 
     def denial(self, role: AccessRole, service: str | None = None) -> Denial | None:
-        """None if it has the role, for that service if one is named."""
+        """Why it may not act in that role, for that service if one is named; None if it may."""
         if role not in self.roles:
             return self._lack(role)
         if self.services is None or service is None or service in self.services:

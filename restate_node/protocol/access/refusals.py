@@ -25,9 +25,7 @@ class RefusalLines:
         self._left_out = 0
 
     def admit(self, kind: Hashable, now_s: float) -> int | None:
-        """None if this refusal gets no line. Otherwise the number of those that got none since the
-        last line.
-        """
+        """Decide whether a refusal gets a line. If so, return how many got none since the last."""
         if now_s >= self._ends_s:
             self._ends_s, self._kinds = now_s + WINDOW_S, set()
         if kind in self._kinds or len(self._kinds) >= LINES_MAX:

@@ -85,7 +85,7 @@ class Span(NamedTuple):
 
 
 def spans_of(full: FullBackup, end: Increment, steps: Sequence[ClockStep]) -> Iterator[Span]:
-    """From a full backup to the end of its series, without the leaps that are in doubt."""
+    """The times from a full backup to the end of its series, without doubtful leaps."""
     era = max((step.number for step in steps if step.number <= full.last), default=0)
     first, from_ms = full.last, full.at_ms
     for step in (step for step in steps if full.last < step.number <= end.number):

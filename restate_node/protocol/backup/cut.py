@@ -59,7 +59,7 @@ class Traffic:
         """LSN, receiver, and the highest of its messages."""
 
     def before(self, lsn: Lsn, envelope: Envelope, rows: TableReader) -> None:
-        """Call before each record is applied."""
+        """Note a message from another partition, before its record is applied."""
         if isinstance(message := envelope.dedup, PartitionProducer):
             accepted = self._accepted.setdefault(message.partition, [])
             if not accepted or message.sequence > accepted[-1][0]:
@@ -69,7 +69,7 @@ class Traffic:
             self._deleted += [(lsn, receiver, number) for receiver, number in highest.items()]
 
     def after(self, lsn: Lsn, rows: TableReader) -> None:
-        """Call after each record was applied."""
+        """Note the messages that a record has created, after it was applied."""
         created = tables.read_outbox_number(rows, self._partition) - self._first_number
         self._created += [lsn] * (created - len(self._created))
         self.last = lsn

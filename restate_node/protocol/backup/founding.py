@@ -39,6 +39,6 @@ def first_logs_after(
 
 
 def first_epoch(founder: PlainNodeId, now_ms: int) -> EpochMetadata:
-    """Only the founder has the store. The controller keeps it until the new replicas have it."""
+    """The epoch of a restored partition: one replica, until others have the founder's store."""
     one_copy = ReplicationProperty.of_nodes(1)
     return EpochMetadata(INVALID_VERSION).set_initial_current(one_copy, (founder,), now_ms)

@@ -106,7 +106,7 @@ class Catalog:
 
     @property
     def head(self) -> Increment | None:
-        """That of the owner."""
+        """The newest increment of the owner."""
         return self.heads.get(self.claim.fingerprint)
 
     @property
@@ -122,7 +122,7 @@ class Catalog:
         return self.bases[-1].newest_ms if self.bases else None
 
     def with_increment(self, head: Increment) -> Catalog:
-        """After the owner has written it."""
+        """The catalog after the owner has written this increment."""
         series = head.fingerprint, head.series
         bases = tuple(Base(b.full, head, b.start) if b.series == series else b for b in self.bases)
         heads = {**self.heads, head.fingerprint: head}

@@ -26,7 +26,7 @@ def work_ms(*, records: int = 0, size_bytes: int = 0) -> int:
 
 
 def restore_time(base: Base) -> RestoreTime | None:
-    """None if the first increment of the full backup cannot be read."""
+    """Estimate how long a restore takes; None if the first increment cannot be read."""
     start, end = base.start, base.end
     if start is None:
         return None

@@ -81,8 +81,9 @@ class Window:
         return self.is_anchored and self.last.complete_ms >= self.at_ms
 
     def check_time(self) -> None:
-        """Raises BackupError if the time lies in a leap of a clock that was wrong. The catalog
-        cannot tell that before the clock was set back, nor for increments of format 3.
+        """Check the time to restore. Raises BackupError if the time lies in a leap of a clock that
+        was wrong. The catalog cannot tell that before the clock was set back, nor for increments of
+        format 3.
         """
         if self.at_ms is None or self._anchor is None or self.last is None:
             return

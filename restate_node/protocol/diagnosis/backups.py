@@ -147,7 +147,7 @@ def closed_gap(situation: Situation) -> Iterator[Finding]:
 
 
 def before_restore(nodes: Sequence[NodeFacts]) -> Finding | None:
-    """For nodes without a cluster. The usual advice, to provision, would start them empty."""
+    """The finding for nodes that await a restore. To provision would start them empty."""
     waiting = {node.name: node.restore for node in nodes if node.restore is not None}
     if not waiting:
         return None

@@ -18,7 +18,7 @@ WAIT: Final = "restatectl doctor --wait 2m"
 
 
 class Code(Enum):
-    """Each has a meaning, and advice with more than the remedy of a finding can say."""
+    """The kinds of findings, each with its meaning and with longer advice than a remedy."""
 
     NO_ANSWER = (
         "No node at the given addresses has answered, so the state of the cluster is unknown.",

@@ -15,7 +15,7 @@ _Key: TypeAlias = tuple[str, Severity, tuple[str, ...]]
 
 
 class Changes(NamedTuple):
-    """Since the diagnosis before."""
+    """The findings that have begun and ended since the last diagnosis."""
 
     begun: list[Finding]
     ended: list[Finding]

@@ -244,7 +244,7 @@ class Situation:
         return frozenset(log for segment in segments for log in segment.logs)
 
     def _takes_records(self, segment: Copies, without: frozenset[PlainNodeId]) -> bool:
-        """Without its sequencer, a segment must also be sealed before the log can continue."""
+        """Whether the log can continue. Without its sequencer, the segment needs a seal first."""
         quorum, others = self.quorum(segment.nodeset, segment.replication), self.storing - without
         has_sequencer = segment.sequencer in self.present and segment.sequencer not in without
         can_go_on = has_sequencer or quorum.f_majority(others).passed

@@ -196,7 +196,7 @@ def open_ports(situation: Situation) -> Iterator[Finding]:
 
 
 def idle_cores(situation: Situation) -> Iterator[Finding]:
-    """More members cannot share the work of one partition."""
+    """Suggest more members, except for one partition: they cannot share its work."""
     loads = {
         node: answer.load
         for node, answer in situation.present.items()

@@ -222,7 +222,7 @@ class FailureDetector:
         return effects
 
     def judge_links(self, answered: Container[PlainNodeId], now: float) -> list[Effect]:
-        """After each tick: judge the links by the peers that have answered directly since."""
+        """Judge the links by the peers that have answered directly since the last tick."""
         probed = self._links.tick(self._time.at(now), self._peers, answered)
         effects: list[Effect] = [Probe(probed)] if probed else []
         theirs = [link for node in self._peers_up() for link in self._peers[node].broken_links]

@@ -65,8 +65,8 @@ class CheckScope:
 def scope_of_check(
     schema: Schema, code: Deployment, source: str | None, skip: Iterable[str] = ()
 ) -> CheckScope:
-    """Without a `source`, the code is taken as the successor of the deployment at its address, and
-    of all that have one of its services.
+    """Decide which invocations a check covers. Without a `source`, the code is taken as the
+    successor of the deployment at its address, and of all that have one of its services.
     """
     related = {
         known.id

@@ -66,7 +66,7 @@ class _Group:
 
 
 class FailureTally:
-    """One for each worker."""
+    """Counts the failing invocations of a worker by their cause."""
 
     def __init__(self) -> None:
         self.causes: dict[RawInvocationId, _TallyKey] = {}

@@ -59,7 +59,7 @@ class ReplayCodec(StepCodec, Protocol):
 
 
 def has_progress(journal: Journal) -> bool:
-    """False if the handler has recorded nothing. All code fits such a journal."""
+    """Whether the handler has recorded anything. If not, all code fits the journal."""
     return any(is_command(entry.kind) for entry in journal.entries[1:])
 
 
@@ -111,7 +111,7 @@ class Replay:
         return None
 
     def _fenced(self, commands: int) -> list[Entry]:
-        """So many commands, all notifications in their order, and the fence."""
+        """The entries to replay: so many commands, all notifications in order, and the fence."""
         omitted = set(self._commands[commands:])
         kept = (entry for at, entry in enumerate(self._entries) if at not in omitted)
         return [*kept, self._codec.fence()]
@@ -125,7 +125,7 @@ class Replay:
         return kind is None or self._codec.label(kind, name) == self._codec.label_of(fence)
 
     def _is_harmless_at_the_end(self, verdict: Verdict) -> bool:
-        """After its last command a handler may wait, and one that was failing may fail again."""
+        """Whether the handler only waits after its last command, or fails as it did before."""
         cause = verdict.cause if isinstance(verdict, Misfit) else None
         return cause is MisfitCause.WAITS or (
             cause is MisfitCause.RAISES and self._journal.is_failing

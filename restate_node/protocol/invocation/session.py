@@ -170,7 +170,7 @@ class Session:
 
     @property
     def missing_bytes(self) -> int:
-        """So many bytes complete at most one message."""
+        """How many bytes can be fed without completing more than one message."""
         return self._reader.missing_bytes
 
     def opening(self) -> Iterator[bytes]:

@@ -26,7 +26,7 @@ def write_bookmark(producer: bytes, offset: int, bookmark: bytes) -> Mutation:
 def read_last_record(
     tables: TableReader, partition: PartitionId, producer: bytes
 ) -> LastRecord | None:
-    """None for an unknown producer. The bookmark is empty if the last record had none."""
+    """A producer's last record, or None. Its bookmark is empty if the record had none."""
     if (highest := read_highest(tables, partition, producer)) is None:
         return None
     _, offset = highest

@@ -124,7 +124,7 @@ class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class OperatedRecord(InvocationRecord, frozen=True):
-    """Since format 3. It is a class of its own, so that other rows stay as they are."""
+    """A record with operations (format 3). It has its own class, so other rows stay as they are."""
 
     operations: tuple[Operation, ...] = ()
 
@@ -152,13 +152,13 @@ _beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
 
 
 def read_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
-    """None: there never was such an invocation, or it was deleted. It may be hidden."""
+    """The record of an invocation, also of a hidden one; None if there is none."""
     raw = tables.get(INVOCATION + invocation)
     return None if raw is None else decode_invocation(invocation, raw)
 
 
 def find_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
-    """Like `read_invocation`, but None for a hidden invocation."""
+    """The record of an invocation, unless it is hidden."""
     record = read_invocation(tables, invocation)
     return None if record is None or record.is_hidden else record
 

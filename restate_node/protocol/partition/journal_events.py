@@ -25,7 +25,7 @@ LAST_FAILURE: Final = "last_failure"
 def last_event(
     tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
 ) -> CountedEvent | None:
-    """None if the invocation has no events."""
+    """The newest event of the invocation, if it has any."""
     return read_event(tables, invocation, record.events - 1) if record.events else None
 
 

@@ -56,7 +56,7 @@ def messages_from(
 
 
 def read_message(tables: TableReader, number: int) -> OutboxMessage | None:
-    """None if it was removed, or is not made yet."""
+    """The message with this number; None if it was removed, or is not made yet."""
     raw = tables.get(OUTBOX + _NUMBER.pack(number))
     return None if raw is None else _message(raw)
 

@@ -256,7 +256,7 @@ class LastComparison(msgspec.Struct, frozen=True, array_like=True):
 
 
 def read_comparison(tables: TableReader, partition: PartitionId) -> LastComparison | None:
-    """None if the replicas were never compared."""
+    """The last comparison of the replicas, if there was one."""
     raw = tables.get(_machine_key(partition, _COMPARISON))
     try:
         return None if raw is None else msgspec.msgpack.decode(raw, type=LastComparison)

@@ -238,7 +238,7 @@ class Ingress:
     # ------------------------------------------------------------ roles
 
     def _permitted_path(self, request: IngressRequest, visit: Visit) -> RequestPath:
-        """Raises Denied, and what `parse_path` raises: but that tells which services exist."""
+        """Parse the path. Only a caller that may invoke learns its faults; others get Denied."""
         try:
             path = parse_path(request.raw_path, self._type_of)
         except Exception:
@@ -249,9 +249,9 @@ class Ingress:
         return path
 
     async def _is_in_reach(self, request: IngressRequest, invocation: RawInvocationId) -> bool:
-        """Raises Denied if the invocation belongs to a service that the caller may not invoke. Its
-        id is no secret, since many follow from keys. False if it cannot be checked because there is
-        no such invocation: one may begin at any moment.
+        """Check the service of an invocation. Raises Denied if the invocation belongs to a service
+        that the caller may not invoke. Its id is no secret, since many follow from keys. False if
+        it cannot be checked because there is no such invocation: one may begin at any moment.
         """
         visit = request.visit
         if visit is None or not visit.is_limited:

@@ -254,7 +254,7 @@ class _IngestionStream:
         self._changes.touch()
 
     def _check_caller(self) -> None:
-        """Raises Denied. A stream may outlive its token, and the mode in which it began."""
+        """Check the token again, or raise Denied: a stream may outlive the token and the mode."""
         visit = self._gate.visit(self._scope)
         visit.require(AccessRole.INVOKE)
         self._factory.set_caller(visit.name, partial(visit.require, AccessRole.INVOKE))

@@ -44,7 +44,7 @@ async def serve_last_records(
 
 
 async def _request(call: GrpcCall, memory: Share) -> bytes:
-    """Empty if it is too large."""
+    """The body of the request; empty if it is too large."""
     body = bytearray()
     while not call.is_half_closed:
         body += await call.read()

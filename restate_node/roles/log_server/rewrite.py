@@ -51,7 +51,9 @@ Pages: TypeAlias = Iterator[tuple[str, Rows]]
 async def rewrite(
     store: LogStore, writer: Writer, disk: Disk, is_gapless: Callable[[LogletId], bool]
 ) -> None:
-    """Raises Unrepaired, StoreError. The old store is then still in use, unless a rename failed."""
+    """Copy the sound rows into a new store, and switch to it. Raises Unrepaired, StoreError. The
+    old store is then still in use, unless a rename failed.
+    """
     try:
         for _ in store.metadata_pages():
             await asyncio.sleep(0)
@@ -78,7 +80,7 @@ async def _replace(store: LogStore, writer: Writer, disk: Disk, pages: Pages) ->
 def _check_space(disk: Disk) -> None:
     size_bytes = sum(file.size_bytes for file in disk.list_files(DIRECTORY))
     if disk.space().free_bytes < size_bytes:
-        raise Unrepaired(f"the repair copies the directory {DIRECTORY}: free space for that")
+        raise Unrepaired(f"the repair needs free space to copy the directory {DIRECTORY}")
 
 
 async def _copy(pages: Pages, disk: Disk) -> None:

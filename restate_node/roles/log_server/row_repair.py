@@ -169,7 +169,7 @@ class RowRepair:
         raise _no_copy(segment, lost.first)
 
     async def _trim(self, loglet: LogletId, answer: Records) -> None:
-        """Without its trimmed rows, a loglet needs the trim point to know its tail."""
+        """Restore the trim point: a loglet without rows needs it to know its tail."""
         tail = LogletOffset(answer.trim_point + 1)
         with suppress(RpcFailure):  # Its last row is damaged, so the loglet has been ended.
             await self._server.trim(TrimLoglet(loglet, answer.trim_point, tail))

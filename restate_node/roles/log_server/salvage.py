@@ -87,7 +87,7 @@ class Salvage:
         return start
 
     def _scan(self, first: int, rows_max: int) -> Rows | None:
-        """None if the scan meets damage."""
+        """The rows from this offset on; None if the scan meets damage."""
         start, end = run_key(self._loglet, first), run_key(self._loglet, OFFSET_MAX + 1)
         with suppress(StoreDamaged):
             return self._store.scan(

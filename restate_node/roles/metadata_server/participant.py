@@ -111,7 +111,7 @@ class WrongStorage(Exception):
 
 
 class Participant:
-    """One per node with the role. `open`, then `hand_over` and `close` when the node stops."""
+    """The storage and replica of a metadata server. `open`, then `hand_over` and `close`."""
 
     def __init__(
         self,
@@ -393,7 +393,7 @@ class Participant:
         logger.error("metadata server does not vote", reason=reason)
 
     def _refuse_older_copy(self, me: PlainNodeId, restored: RestoredState) -> None:
-        """Raises CorruptMetadata if the storage knows no other voter: the node would not start."""
+        """Stop using an older copy of the storage. Raises CorruptMetadata for the only voter."""
         if set(stored_voters(restored).created_at_millis) == {me}:
             raise CorruptMetadata(self._older_copy_text())
         self._refuse(self._older_copy_text())

@@ -30,7 +30,7 @@ PARTITION_S_MAX: Final = 0.002
 
 
 class WorkerFacts:
-    """One for each worker."""
+    """Reads what a diagnosis needs to know of this worker."""
 
     def __init__(
         self,

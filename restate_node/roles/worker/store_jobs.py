@@ -39,7 +39,7 @@ class Job(Protocol[Result]):
 
 
 class Cause(Enum):
-    """Of a failure."""
+    """Why a job has failed."""
 
     DAMAGE = "damage"
     """Of the store. A copy shares its files with its original, and so their damage."""
@@ -103,7 +103,7 @@ class StoreJobs:
     async def run(
         self, job: Job[Result], kind: type[Result], report: Report = lambda _: None
     ) -> Result | JobFailure:
-        """Cancellation ends the process, so that the caller can delete the store."""
+        """Run a job. Cancellation ends the process, so that the caller can delete the store."""
         async with self._turns:
             if self._start is None:
                 return await outcome_of(job, self._disk, report)

@@ -18,8 +18,8 @@ logger = structlog.get_logger(__name__)
 
 
 def supports_direct_io(directory: Path) -> bool:
-    """False in case of doubt, such as on a full disk; on Linux, the log then has the reason.
-    Leaves no file, even after a crash.
+    """Whether the directory allows direct I/O. False in case of doubt, such as on a full disk; on
+    Linux, the log then has the reason. Leaves no file, even after a crash.
     """
     if sys.platform != "linux":
         return False

@@ -83,7 +83,7 @@ async def _body(session: aiohttp.ClientSession, url: str, trust: ssl.SSLContext)
 
 
 def _proxy(url: str) -> str | None:
-    """From HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY, in either case."""
+    """The proxy from HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY, in either case."""
     proxies, parts = getproxies_environment(), urlsplit(url)
     proxy, direct = (
         proxies.get(parts.scheme) or proxies.get("all"),

@@ -35,7 +35,7 @@ class Scene:
 
 
 class Cause(NamedTuple):
-    """`strike` may run until it is cancelled."""
+    """A fault, and the finding that must name it. `strike` may run until it is cancelled."""
 
     name: str
     code: Code

@@ -136,7 +136,7 @@ class _Trial:
             self.outcome.falsely_healthy += red
 
     async def _diagnose(self) -> Diagnosis:
-        """As `restatectl doctor` does: one node asks all, and the others answer directly."""
+        """Diagnose like `restatectl doctor`: one node asks all, and the others answer directly."""
         lives = [life for life in self._world.lives if life.incarnation.life is not Life.PAUSED]
         self._rng.shuffle(lives)
         first = await self._spawn(lives[0], lives[0].node.doctor.collect())

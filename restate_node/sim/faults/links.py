@@ -35,14 +35,14 @@ class CutLink:
 
 
 def plan_cut(rng: Random, hosts: Sequence[str], budget: Budget) -> tuple[CutLink, ...]:
-    """In some runs, a cut that lasts for a third of the time or more."""
+    """Plan, in some runs, a cut that lasts for a third of the time or more."""
     seconds = round(rng.uniform(budget.seconds / 3, budget.seconds), 3)
     at = round(rng.uniform(0, budget.seconds - seconds), 3)
     return _sometimes(rng, hosts, at, seconds) if budget.faults_max > 0 else ()
 
 
 def plan_cut_alone(rng: Random, hosts: Sequence[str], seconds: float) -> tuple[CutLink, ...]:
-    """In some runs, a cut for the whole time."""
+    """Plan, in some runs, a cut for the whole time."""
     return _sometimes(rng, hosts, 0.0, seconds)
 
 

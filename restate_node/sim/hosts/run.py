@@ -44,7 +44,7 @@ STEPS_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Without findings, all invariants hold."""
+    """The result of a run. Without findings, all invariants hold."""
 
     findings: tuple[str, ...]
     members: int
@@ -153,7 +153,7 @@ class _HostsRun(StagedRun):
         self.findings += [f"W2 violated: {text.partition(': ')[2]}" for text in wrong]
 
     async def _check_places(self) -> None:
-        """It takes the host of a node from the run, and not from the product."""
+        """Check that copies span hosts. The hosts come from the run, not from the product."""
         host_of = {node: machine[0] for machine, node in self._ids.items()}
 
         def check(what: str, nodes: Collection[PlainNodeId], hosts_min: int) -> None:

@@ -104,7 +104,7 @@ def leader_of(world: World, partition: int) -> int | None:
 
 
 def working_replicas(world: World, partition: int) -> dict[int, StoreImage]:
-    """By node, the sound stores of the replicas that have caught up."""
+    """The sound stores of the replicas that have caught up, by node."""
     found: dict[int, StoreImage] = {}
     hosts = {me.id: life.host for life in world.lives if (me := life.node.cache.me)}
     for node, status in _replicas(world, partition):

@@ -181,7 +181,7 @@ class ProvingRun(StagedRun):
         return {one.id for one in self._bank.transfers if (one.acknowledged_ms or inf) < at_ms}
 
     async def _restore(self, at_ms: int | None) -> _Restored:
-        """From a copy of the bucket as it is now, which has no faults but its order."""
+        """Restore from a copy of the bucket as it is now, without faults except its order."""
         bucket, workshop = SimBucket(self.rng), self.workshop()
         bucket.objects, bucket.archived = dict(self._bucket.objects), set(self._bucket.archived)
         bucket.habits, objects = self._lasting, bucket.mount(self.operator)

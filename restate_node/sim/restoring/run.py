@@ -61,7 +61,7 @@ READ_FAULTS: Final = ObjectFaults(cut_probability=0.03, short_probability=0.03)
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Without findings, all invariants hold."""
+    """The result of a run. Without findings, all invariants hold."""
 
     findings: tuple[str, ...]
     summary: RestoreSummary | None

@@ -54,7 +54,7 @@ class SiteOptions:
 
 
 class Site:
-    """Its methods run outside of the nodes."""
+    """A simulated cluster with its backup. Its methods run outside of the nodes."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class Site:
 
     @property
     def agent(self) -> BackupAgent:
-        """That of the first node that is ready."""
+        """The backup agent of the first node that is ready."""
         worker = self.world.lives[0].node.parts.worker
         assert worker is not None and worker.backup is not None, "each node has a destination"
         return worker.backup
@@ -169,7 +169,7 @@ class Site:
 
 
 async def until(condition: Callable[[], object], what: str) -> None:
-    """Raises NotReached."""
+    """Wait for the condition. Raises NotReached."""
     for _ in range(int(PATIENCE_SECONDS / LOOK_SECONDS)):
         if condition():
             return

@@ -43,7 +43,7 @@ class CheckDeployment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MoveInvocations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Without `to`, each invocation moves to the latest deployment of its service."""
+    """A request to move invocations: without `to`, each to the latest deployment of its service."""
 
     to: str | None = None
     skip: tuple[str, ...] = ()

@@ -59,7 +59,7 @@ class MisfitCause(StrEnum):
 
     @property
     def is_certain(self) -> bool:
-        """False if the invocation may fit after all."""
+        """Whether the cause proves that the invocation does not fit."""
         return self not in (MisfitCause.UNANSWERED, MisfitCause.TOO_LARGE, MisfitCause.BUSY)
 
 

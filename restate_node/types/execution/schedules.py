@@ -126,7 +126,7 @@ class ScheduleRecord(_Stored, frozen=True):
 
     @property
     def reached_ms(self) -> int:
-        """No run that has started or is queued has a later moment."""
+        """The latest moment of a run that has started or is queued."""
         return max((run.at_ms for run in (self.last, *self.queue) if run is not None), default=0)
 
 

@@ -42,8 +42,8 @@ class Proof(msgspec.Struct, frozen=True):
 
 
 class GetBackupStatus(msgspec.Struct, frozen=True, array_like=True):
-    """Only workers with a `backup.destination` serve it. With `after_upload`, the uploader first
-    uploads the records that are committed now.
+    """Asks for the state of the backup. Only workers with a `backup.destination` serve it. With
+    `after_upload`, the uploader first uploads the records that are committed now.
     """
 
     after_upload: bool = False
@@ -88,7 +88,7 @@ class CopyStore(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreCopied(msgspec.Struct, frozen=True, array_like=True):
-    """Without a copy, the upload still runs: ask again."""
+    """The uploaded copy of a store. Without one, the upload still runs: ask again."""
 
     copy: StoreCopy | None
 

@@ -11,7 +11,7 @@ from restate_node.types.ids import Version
 
 
 class CheckMember(msgspec.Struct, frozen=True, array_like=True):
-    """Each field is empty if the member has confirmed the newest."""
+    """Checks and updates a member. A field is empty if the member has confirmed the newest."""
 
     settings: bytes
     """`live_settings.Settings` in msgpack."""

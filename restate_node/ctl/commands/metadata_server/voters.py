@@ -162,7 +162,7 @@ def voters_report(outcomes: Sequence[tuple[Node, str]]) -> Report:
 
 
 async def _remove(session: Session, configuration: NodesConfiguration, node: Node) -> None:
-    """Only the leader can remove a voter. No node knows it for certain, so ask every voter."""
+    """Remove a voter. Only the leader can, and no node knows it for certain: so ask all voters."""
     cluster, name = session.cluster, plain_text(node.id)
     request = RemoveNodeRequest(plain_node_id=node.id)
     failures: list[CallFailed] = []

@@ -62,7 +62,7 @@ class Logins:
         return _with_cookie(request, (await read(request, _Logout)).root, "")
 
     def user(self, request: Request) -> dict[str, Any] | None:
-        """None if no port checks tokens. `services` limits its calls."""
+        """The caller, and the `services` that it may call; None if no port checks tokens."""
         if self._calls.mode is AuthMode.OFF:
             return None
         caller = self._calls.visit(request.scope).caller

@@ -166,7 +166,7 @@ class Replayer:
 
 
 def _beginning(journal: Journal, entries: Sequence[Entry], version: int) -> SessionBegin:
-    """Without state: the journal has all that the handler has read."""
+    """The start of a replay. It needs no state: the journal has all that the handler has read."""
     return SessionBegin(
         journal.invocation,
         version,
@@ -194,7 +194,7 @@ async def _send(session: Session, exchange: Exchange, destination: Destination) 
 
 
 async def _first_answer(session: Session, exchange: Exchange) -> Answer:
-    """Raises NoAnswer."""
+    """The service's first answer. Raises NoAnswer."""
     is_empty, reason = True, "the service closed its stream without an answer"
     try:
         while data := await exchange.receive():

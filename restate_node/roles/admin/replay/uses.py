@@ -11,7 +11,7 @@ from restate_node.types.execution.schema import Deployment
 
 
 async def deployment_uses(checks: Checks) -> DeploymentUses:
-    """Raises Unanswered."""
+    """What uses each deployment. Raises Unanswered."""
     schema = checks.schema.value
     counts = await checks.stored.count_open()
     pinned = Counter[str | None]()

@@ -84,7 +84,7 @@ async def read(request: Request, shape: type[Body], *, mismatch: int = 422) -> B
 
 
 def converted(content: object, shape: type[Body]) -> Body:
-    """For a body that was read as plain JSON first. Raises RequestRefused."""
+    """Convert a body that was read as plain JSON. Raises RequestRefused."""
     try:
         return msgspec.convert(content, shape)
     except msgspec.ValidationError as error:

@@ -131,7 +131,7 @@ class _Child:
             del self._portions[scan]
 
     def _send(self, query: Query, message: ToNode) -> None:
-        """Raises QueryFailed if the query is done: DataFusion's scans may outlive it."""
+        """Send to the node. Raises QueryFailed if the query is done: its scans may outlive it."""
         pickled = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
         with self._lock:
             if query is not self._running:

@@ -94,7 +94,7 @@ class BackupAgent:
         return self._heard if self.uploader is None else self.uploader.status(self._heard)
 
     def facts(self) -> BackupFacts:
-        """For the diagnosis."""
+        """What a diagnosis needs to know of the backup."""
         context, status, now_ms = self.context, self.status, self.context.now_ms()
         newest_ms, gap, last = status.restorable_ms, status.gap, status.verified
         is_ahead = newest_ms is not None and is_in_future(newest_ms, now_ms)

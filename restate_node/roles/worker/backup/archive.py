@@ -81,7 +81,7 @@ class Archive:
     """One destination. Its owner closes it."""
 
     def __init__(self, open_objects: OpenObjects, url: str) -> None:
-        """Does not connect yet. Raises BackupError."""
+        """Prepare the client, without connecting. Raises BackupError."""
         try:
             self._objects, prefix = open_objects(url)
         except ValueError as error:
@@ -111,7 +111,7 @@ class Archive:
         raise DamagedBackup(str(damages[0]))
 
     async def write_claim(self, claim: Claim, condition: PutCondition) -> None:
-        """Raises PreconditionFailed."""
+        """Write the claim, on that condition. Raises PreconditionFailed."""
         content = encode_manifest(claim)
         await self._objects.put(self._prefix + CLAIM_FILE, content, condition)
         await self._objects.put(self._prefix + CLAIM_COPY, content, Unconditional())
@@ -141,7 +141,7 @@ class History:
         return found
 
     async def write_increment(self, increment: Increment) -> None:
-        """Raises PreconditionFailed if its number is taken."""
+        """Write a new increment. Raises PreconditionFailed if its number is taken."""
         key = self._key("increments", _increment_name(increment.number))
         await self._objects.put(key, encode_manifest(increment), IfAbsent())
 
@@ -172,7 +172,7 @@ class History:
         return bytes(target.content)
 
     async def write_store(self, directory: str, source: SnapshotSource) -> tuple[SnapshotFile, ...]:
-        """Raises SnapshotError, and StoreError."""
+        """Upload the files of a store. Raises SnapshotError, and StoreError."""
         return await send_files(self._objects, self._key("stores", directory), source)
 
     async def read_store(

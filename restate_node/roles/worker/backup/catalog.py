@@ -65,8 +65,8 @@ class End:
 async def find_catalog(
     archive: Archive, known: Catalog | None = None, history: str | None = None
 ) -> Catalog:
-    """With a `history`, that one counts as the newest. Raises BackupError if there is no backup,
-    and ObjectStoreError.
+    """Read the catalog of a destination. With a `history`, that one counts as the newest. Raises
+    BackupError if there is no backup, and ObjectStoreError.
     """
     found = await archive.claim()
     if (claim := found.claim) is None:

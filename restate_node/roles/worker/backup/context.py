@@ -50,7 +50,7 @@ class BackupContext:
     def workshop(
         self, progress: Progress, *, is_urgent: bool
     ) -> AbstractAsyncContextManager[Workshop]:
-        """For a verification or a drill. If it is not urgent, it takes only one idle core."""
+        """The space and processes of a verification or drill: one idle core, unless urgent."""
         worker = self.worker
         path = f"{DOWNLOADS}/verification-{worker.rng.getrandbits(32):08x}"
         count = self.replays_max if is_urgent else 1

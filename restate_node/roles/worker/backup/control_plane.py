@@ -112,7 +112,7 @@ class BackupSvc:
 
     @asynccontextmanager
     async def _proving(self) -> AsyncGenerator[None]:
-        """If the backup cannot even be opened, the uploader should look at it at once."""
+        """Make the uploader look at once at a backup that cannot even be opened."""
         try:
             yield
         except BackupError:

@@ -45,7 +45,7 @@ async def expire(
     *,
     is_dry_run: bool,
 ) -> Expiry:
-    """Raises BackupError, ObjectStoreError. Cancellation-safe."""
+    """Delete what no kept backup needs. Raises BackupError, ObjectStoreError. Cancellation-safe."""
     gone = catalog.expired(now_ms, kept_ms)
     kept = [base.full for base in catalog.bases if base not in gone]
     needless: list[_Needless] = []
@@ -68,7 +68,7 @@ async def expire(
 async def _needless_of(
     history: History, kept: Sequence[FullBackup], unusable: Sequence[str]
 ) -> list[_Needless]:
-    """Without a full backup to keep, all files of the history."""
+    """The files of a history that can go: all, if it has no full backup to keep."""
     rules = await _rules(history, kept, unusable) if kept else None
     found: list[_Needless] = []
     for folder in DELETION_ORDER:

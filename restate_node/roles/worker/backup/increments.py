@@ -74,7 +74,7 @@ class Written(NamedTuple):
 
 
 class Round:
-    """Used once."""
+    """Writes one increment."""
 
     def __init__(
         self, context: BackupContext, schemas: Versions, rule_books: Versions, catalog: Catalog
@@ -99,7 +99,9 @@ class Round:
         self._files: list[SnapshotFile] = []
 
     async def write(self, last: Written | None, *, renews_metadata: bool) -> Written:
-        """Raises BackupError, ObjectStoreError. If cancelled, the increment may exist."""
+        """Write the increment. Raises BackupError, ObjectStoreError. If cancelled, the increment
+        may exist.
+        """
         former, clock = self._catalog.head, self._context.worker.clock
         began_s = clock.monotonic()
         await self._refresh(MetadataKind.LOGS)

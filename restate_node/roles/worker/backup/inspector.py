@@ -32,7 +32,7 @@ VERIFICATION_BACKOFF: Final = Backoff(first_s=10.0, longest_s=3600.0)
 
 
 class Inspector:
-    """Its owner runs `keep_checking` and `keep_verifying` as tasks."""
+    """Checks and verifies the backup, in the tasks `keep_checking` and `keep_verifying`."""
 
     def __init__(self, context: BackupContext, uploader: Uploader) -> None:
         self.is_check_wanted = asyncio.Event()
@@ -40,7 +40,7 @@ class Inspector:
         self._uploader = uploader
 
     async def keep_checking(self) -> None:
-        """Until cancelled."""
+        """Check that the files of the backup exist, until cancelled."""
         uploader = self._uploader
         await uploader.catalog.until(lambda catalog: bool(catalog and catalog.current))
         while True:
@@ -67,7 +67,7 @@ class Inspector:
             await proofs.note_damage(Damage(base.full.name, str(damage)))
 
     async def keep_verifying(self) -> None:
-        """Until cancelled."""
+        """Verify the backup whenever that is due, until cancelled."""
         context, catalogs, failures = self._context, self._uploader.catalog, 0
         began_s = context.worker.clock.monotonic()
         while True:

@@ -43,7 +43,9 @@ class Inventory:
         self._needs[increment.number] = _Needs(increment.files, shared)
 
     async def check(self, base: Base) -> None:
-        """Raises DamagedBackup, BackupError for a newer format, and ObjectStoreError."""
+        """Check that the files exist. Raises DamagedBackup, BackupError for a newer format, and
+        ObjectStoreError.
+        """
         self.listings, numbers = READS, range(base.full.first, base.end.number + 1)
         self._needs = {n: needs for n, needs in self._needs.items() if n >= numbers.start}
         self._shared.clear()

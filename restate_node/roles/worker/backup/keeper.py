@@ -29,7 +29,7 @@ REPAIR_BACKOFF: Final = Backoff(first_s=2.0, longest_s=3600.0)
 
 
 class Keeper:
-    """Its owner runs `keep_full` as a task."""
+    """Takes full backups, and deletes expired ones. Its owner runs `keep_full` as a task."""
 
     def __init__(self, context: BackupContext, uploader: Uploader) -> None:
         self._context = context
@@ -40,7 +40,7 @@ class Keeper:
         self._repair_at_s = 0.0
 
     async def keep_full(self) -> None:
-        """Until cancelled."""
+        """Take a full backup whenever one is due, until cancelled."""
         catalog, failures = self._uploader.catalog, 0
         while True:
             await catalog.changed(catalog.revision)
@@ -54,7 +54,7 @@ class Keeper:
                 await asyncio.sleep(pause_s)
 
     async def take_full(self, progress: Progress) -> FullBackup:
-        """For an operator. Raises BackupError, ObjectStoreError."""
+        """Take a full backup for an operator. Raises BackupError, ObjectStoreError."""
         progress.begin("waiting for the running full backup", 0)
         async with self._changing:
             if self._context.cache.is_held.value:

@@ -57,7 +57,7 @@ class OfflineStore:
             ) from error
 
     async def pace(self) -> None:
-        """Call after each change. Now and then it commits, which replaces `rows`."""
+        """Count a change, and commit now and then. A commit replaces `rows`."""
         self._steps += 1
         if self._steps >= STEPS_PER_TURN_MAX or self.rows.size_bytes >= BYTES_PER_TURN_MAX:
             await self.commit()

@@ -57,8 +57,8 @@ async def fetch_store(history: History, copy: StoreCopy, workshop: Workshop, pat
 
 
 class Reconstruction:
-    """From one full backup. Its owner closes it. Methods raise FAILURES; after DamagedBackup, an
-    earlier full backup may work.
+    """Rebuilds the stores from one full backup. Its owner closes it. Methods raise FAILURES; after
+    DamagedBackup, an earlier full backup may work.
     """
 
     def __init__(

@@ -24,7 +24,7 @@ RECORDS_PER_REPORT: Final = 4096
 
 
 class Replayed(msgspec.Struct, frozen=True, array_like=True, tag="replayed"):
-    """If the store has not reached the ordered LSN, the next record is missing."""
+    """How far a replay got. If that is below the ordered LSN, the next record is missing."""
 
     applied: Lsn
 

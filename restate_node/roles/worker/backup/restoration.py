@@ -134,7 +134,7 @@ def _factor(former: int, wanted: int | None) -> int:
 
 
 class _Restoration:
-    """From one full backup."""
+    """An attempt to restore from one full backup."""
 
     def __init__(self, history: History, window: Window, workshop: Workshop, now_ms: int) -> None:
         self._history = history

@@ -44,7 +44,7 @@ class _Requests(Generic[Request, Result]):
         self._running: dict[PartitionId, tuple[Request, asyncio.Task[Result | RpcFailure]]] = {}
 
     async def answer(self, request: Request) -> Result | None:
-        """None while the work runs. Raises RpcFailure."""
+        """The result, or None while the work runs. Raises RpcFailure."""
         task = self._task_for(request)
         await asyncio.wait((task,), timeout=ANSWER_AFTER_S)
         if not task.done():
@@ -121,11 +121,11 @@ class StoreCopies:
         return StoreHashed(read.applied, read.hashes)
 
     def _attempt(self, partition: PartitionId) -> str:
-        """Each attempt has a name of its own: a former leader may still be uploading."""
+        """A new name for an attempt, because a former leader may still be uploading."""
         return f"{partition}-{self._context.worker.rng.getrandbits(32):08x}"
 
     async def _read(self, store: PartitionStore, job: ReadRows) -> RowsRead:
-        """After damage the processor replaces its store, and the caller asks again."""
+        """Run the job. After damage the processor replaces its store, and the caller asks again."""
         read = await self.jobs.run(job, RowsRead)
         if not isinstance(read, JobFailure):
             return read

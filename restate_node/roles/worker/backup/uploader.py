@@ -48,7 +48,7 @@ Step: TypeAlias = Literal["upload", "full backup", "check", "verification", "exp
 
 
 class Uploader:
-    """Its owner runs `keep_uploading` as a task."""
+    """Writes the increments of the backup. Its owner runs `keep_uploading` as a task."""
 
     def __init__(self, context: BackupContext, schemas: Versions, rule_books: Versions) -> None:
         self.catalog: Watch[Catalog | None] = Watch(None)
@@ -104,7 +104,7 @@ class Uploader:
         return step in self._problems
 
     async def keep_uploading(self) -> None:
-        """Until cancelled."""
+        """Upload at each interval, until cancelled."""
         while True:
             began_s = self._context.worker.clock.monotonic()
             await self.upload()

@@ -21,7 +21,7 @@ FAILURES: Final = (*ARCHIVE_FAILURES, StoreError, CorruptTable, NewerFormat)
 
 
 class Workshop(msgspec.Struct, frozen=True):
-    """Its owner removes the directory, and ends the processes."""
+    """A directory and processes for work on a backup. Its owner removes and ends them."""
 
     disk: Disk
     path: str

@@ -148,7 +148,7 @@ class Comparer:
         await self._until(is_applied)
 
     async def _until(self, is_done: Callable[[], bool]) -> None:
-        """Raises RpcFailure when the term ends, or when the log is too slow."""
+        """Wait for the condition. Raises RpcFailure when the term ends, or the log is too slow."""
         for _ in range(int(REACH_S_MAX / POLL_S)):
             self._check()
             if is_done():

@@ -37,7 +37,7 @@ class IntegritySvc:
     def verify_partition(
         self, request: messages.VerifyPartitionRequest
     ) -> AsyncIterator[messages.VerifyPartitionResponse]:
-        """Empty messages, and then the verdict."""
+        """Compare the replicas. Sends empty messages meanwhile, and then the verdict."""
 
         async def compare() -> messages.VerifyPartitionResponse:
             try:

@@ -51,7 +51,7 @@ class RowCopy:
             self._context.tasks.spawn(TaskKind.BACKGROUND, "compared rows", self._keep())
 
     async def answer(self, request: HashRows) -> Hashing:
-        """Raises RpcFailure."""
+        """The hashes that the leader asks for. Raises RpcFailure."""
         self._export.requests += 1
         if self._work is None or (self._work[0] != request and self._work[1].done()):
             task = self._context.tasks.spawn(TaskKind.REQUEST, "hash rows", self._hash(request))
@@ -109,7 +109,7 @@ class RowCopies:
         return self._newest.value if is_there(self._newest.value) else None
 
     async def answer(self, request: HashRows) -> Hashing:
-        """Raises RpcFailure."""
+        """The hashes that the leader asks for. Raises RpcFailure."""
         copy = await self.reaching(request.lsn)
         if copy is None or copy.lsn != request.lsn or copy.is_closed.is_set():
             raise RpcFailure(RpcCode.FAILED, f"it did not reach LSN {request.lsn} in time")

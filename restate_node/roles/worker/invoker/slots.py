@@ -25,7 +25,7 @@ OnFree: TypeAlias = Callable[[str], None]
 
 
 class Slots:
-    """One per node. Invokers keep the count of queued runs."""
+    """The slots for running handlers on this node. Invokers keep the count of queued runs."""
 
     def __init__(
         self,

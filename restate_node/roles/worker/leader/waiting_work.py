@@ -137,7 +137,7 @@ class WaitingWork:
         return self._now_ms - record.modified_at_ms
 
     def _read_schedules(self, store: PartitionStore) -> None:
-        """Only one partition has any."""
+        """Read the next page of schedules. Only one partition has any."""
         page = schedules_from(store, self._next_schedule, SCHEDULES_PAGE_ROWS)
         if not page.records and self._next_schedule:
             page = schedules_from(store, "", SCHEDULES_PAGE_ROWS)
@@ -150,7 +150,7 @@ class WaitingWork:
 
 
 def missed_runs(record: ScheduleRecord, now_ms: int) -> MissedRuns | None:
-    """None if the schedule runs in time, has missed only one moment, or was paused by its user."""
+    """The runs that a schedule has missed; None for at most one, or if its user paused it."""
     name, due = record.schedule.name, record.next
     late_ms = 0 if due is None else now_ms - due.due_ms
     if record.problem is not None:

@@ -166,7 +166,7 @@ class Bootstrap:
                 raise
 
     async def _rebuild(self, defect: DamagedStore | StoreAheadOfLog) -> None:
-        """Raises CannotProceed if there is no source."""
+        """Replace the store. Raises CannotProceed if there is no source."""
         sources: list[Source] = [lambda: self._from_peer(INVALID_LSN)]
         if isinstance(defect, DamagedStore):
             # A snapshot may have been taken of damaged files, so peers come first every other time.
@@ -203,7 +203,7 @@ class Bootstrap:
         return True
 
     async def _from_snapshot_beyond(self, target: Lsn) -> None:
-        """Raises CannotProceed, in the words of Restate's manual."""
+        """Load a snapshot beyond the gap. Raises CannotProceed, worded as in Restate's manual."""
         if self._context.snapshots is None:
             raise NoRepository
         try:

@@ -145,7 +145,7 @@ class ProcessorLife:
             self.duty.stop()
 
     async def _watch_store(self, caught_up: Callable[[], Awaitable[None]]) -> None:
-        """Raises StoreDamaged when any reader of the store has met damage."""
+        """Raise StoreDamaged as soon as any reader of the store has met damage."""
         await self.replay.has_caught_up.wait()
         await caught_up()
         damage = await self.store.damage.until(lambda found: found is not None)
@@ -224,7 +224,7 @@ class PartitionProcessor:
 
     @property
     def copies(self) -> RowCopies:
-        """For the leader's comparison. Raises RpcFailure."""
+        """The copies of rows for the leader's comparison. Raises RpcFailure."""
         return self._caught_up_life().copies
 
     async def compare(self) -> Verdict:

@@ -62,7 +62,7 @@ class Export(DiskDirectory):
         self.is_closed = asyncio.Event()
 
     async def make(self, store: PartitionStore) -> None:
-        """Raises StoreError. Delete the copy in either case."""
+        """Export the store. Raises StoreError. Delete the copy in either case."""
         self.applied = await store.export(self.path)
 
     async def until_unused(self) -> None:

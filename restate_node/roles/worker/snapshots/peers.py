@@ -151,7 +151,7 @@ class _Stream:
         self._ask()
 
     async def next(self) -> CheckpointPiece:
-        """Raises RpcFailure."""
+        """The next piece. Raises RpcFailure."""
         answer = await self._answers.get()
         if isinstance(answer, RpcFailure):
             raise answer

@@ -12,7 +12,7 @@ from restate_node.runtime.real.host.control_groups import GROUPS, OWN_GROUPS, re
 
 
 def usable_cores() -> int:
-    """At least 1."""
+    """How many cores this process may use: at least 1."""
     return max(1, round(min([len(allowed_cores()), *control_group_cores()])))
 
 

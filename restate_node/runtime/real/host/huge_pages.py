@@ -75,7 +75,7 @@ def collapse() -> None:
 
 
 def _resident_share(pagemap: int, address: int) -> float:
-    """Not by `mincore`: filters of system calls may kill the process for that."""
+    """The resident share of a block. Filters of system calls may forbid `mincore`."""
     first, pages = address // mmap.PAGESIZE, BLOCK_BYTES // mmap.PAGESIZE
     entries = os.pread(pagemap, pages * PAGE_ENTRY_BYTES, first * PAGE_ENTRY_BYTES)
     return sum(entry >> PRESENT_BIT for entry in memoryview(entries).cast("Q")) / pages

@@ -46,7 +46,7 @@ class ServiceManager:
             self._has_failed = True
 
     async def feed_watchdog(self) -> None:
-        """Until cancelled. There MUST be a watchdog."""
+        """Feed the watchdog until cancelled. There MUST be one."""
         while True:
             self.notify("WATCHDOG=1")
             await asyncio.sleep(self.watchdog_timeout_s / FEEDS_PER_TIMEOUT)

@@ -200,7 +200,7 @@ class Http2ServerConnection(asyncio.Protocol):
             self._read(is_done)
 
     def _take_frames_until(self, deadline_s: float) -> bool:
-        """False if the time has not sufficed."""
+        """Handle the frames that have arrived. False if the time has not sufficed."""
         while not self._transport.is_closing() and (frame := self._frames.next()) is not None:
             if not self._is_greeted:
                 self._greet()

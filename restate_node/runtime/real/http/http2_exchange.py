@@ -118,7 +118,7 @@ class Http2Exchange(ServerExchange):
         return bool(self._unsent)
 
     async def finish(self, rest_bytes_max: int, rest_timeout_s: float) -> None:
-        """After the application: send the rest of the response, and discard that of the request."""
+        """Send the rest of the response, and discard that of the request."""
         await self._sent()
         if not self.body_ended and not self.client_left:
             await wait_at_most(rest_timeout_s, self._discard(rest_bytes_max))
@@ -133,7 +133,7 @@ class Http2Exchange(ServerExchange):
     # ------------------------------------------------------------ for the application
 
     async def send(self, message: Message) -> None:
-        """Cancellation is safe: the piece is still sent, before the next one."""
+        """Send a piece of the response. If cancelled, it is still sent before the next one."""
         await self._sent()
         if self.ended or self.client_left:
             return
@@ -202,7 +202,7 @@ class Http2Exchange(ServerExchange):
         self.reset(ErrorCode.INTERNAL_ERROR)
 
     def _stop_request(self) -> None:
-        """If the client still sends, ask it to stop and to keep the response."""
+        """Ask a client that still sends to stop, and to keep the response."""
         if not self.body_ended:
             self.reset(ErrorCode.NO_ERROR)
 

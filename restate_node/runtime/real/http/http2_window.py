@@ -26,7 +26,7 @@ _ELAPSED_S_MIN: Final = 1e-4
 
 
 class ReceiveWindow:
-    """Its owner must `close` it."""
+    """How much a client may send ahead. Its owner must `close` it."""
 
     __slots__ = ("_first_bytes", "_loan_bytes", "_memory", "_open_bytes", "_since_s", "_taken")
 

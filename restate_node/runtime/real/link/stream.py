@@ -175,7 +175,7 @@ class LinkStream:
         self._changes.wake()
 
     def end(self) -> None:
-        """No further frame is sent or taken. What has arrived can still be read."""
+        """End the stream in both directions. What has arrived can still be read."""
         if not self.is_over:
             self.is_over = True
             self._backlog.clear()

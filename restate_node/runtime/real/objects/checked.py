@@ -95,7 +95,7 @@ class CheckedObjects:
         await self._objects.close()
 
     async def _put(self, key: str, content: bytes, condition: PutCondition) -> str:
-        """Raises PreconditionFailed only if the object contradicts the condition."""
+        """Put with retries. Raises PreconditionFailed only for an object that differs."""
         pauses_s = iter(REFUSAL_PAUSES_S)
         while True:
             try:

@@ -103,7 +103,7 @@ def open_cloud(
 
 
 def _client_options(scheme: str) -> dict[str, object]:
-    """Once the library is given any such option, it takes none from the environment."""
+    """The client's options from the environment. Given any, the library reads none there."""
     options: dict[str, object] = {}
     prefix = "GOOGLE" if scheme == "gs" else "AZURE"
     for name in CLIENT_VARIABLES:

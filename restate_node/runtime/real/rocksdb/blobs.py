@@ -70,7 +70,7 @@ class BlobUse(NamedTuple):
 
 
 class BlobCollector:
-    """One per store. It runs on a thread of its own, because a collection may take minutes."""
+    """Frees the blob files of a store, on a thread of its own: that may take minutes."""
 
     def __init__(self, store: str) -> None:
         self._store = store

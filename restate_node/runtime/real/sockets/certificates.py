@@ -98,7 +98,7 @@ class Certificates:
         return validities(self._options.cert_file or "", chain, files)
 
     def _warn_of_expiry(self) -> None:
-        """Once before the end, and once after it."""
+        """Warn of a certificate once before it expires, and once after."""
         for one in self.expiries():
             has_expired = one.left_ms <= 0
             if one.needs_renewal and (one.file, has_expired) not in self._warned:

@@ -437,7 +437,7 @@ class DataPlane:
 
 
 class LonePlane(DataPlane):
-    """For a node without a port. It reaches only itself, which it needs until it has its id."""
+    """The transport of a node without a port. It reaches only that node itself."""
 
     def __init__(self, own_address: str) -> None:
         super().__init__()

@@ -18,5 +18,5 @@ def with_usual_trust(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 def client_context(ca_file: str | None = None) -> ssl.SSLContext:
-    """Without a file, it trusts the authorities of the system, or those of `SSL_CERT_FILE`."""
+    """A context that trusts the file; without one, the system or `SSL_CERT_FILE`."""
     return with_usual_trust(ssl.create_default_context(cafile=ca_file))

@@ -22,7 +22,7 @@ class Validity(NamedTuple):
     end: datetime
 
     def facts(self, *, is_renewed: bool) -> CertificateFacts:
-        """By the clock of this machine, which TLS uses, too."""
+        """The time that is left, by the clock of this machine, which TLS uses too."""
         left, lifetime = self.end - datetime.now(UTC), self.end - self.begin
         return CertificateFacts(
             self.file, left // _MILLISECOND, lifetime // _MILLISECOND, is_renewed
