@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
 from restate_node.bifrost.chain_keeper import ChainKeeper
@@ -19,7 +18,7 @@ from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
-from restate_node.cluster.metadata_errors import MetadataUnavailable, PreconditionNotMet
+from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.cluster.metadata_sync import MetadataSync
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.sequencer import SequencerOptions
@@ -31,7 +30,6 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import SimMedium
-from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import (
@@ -52,15 +50,13 @@ from restate_node.types.log.records import RecordBatch, pack
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import (
-    DoesNotExist,
-    MatchesVersion,
-    Precondition,
     VersionedValue,
 )
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
+from tests.worlds import MemoryStore, SimWorld
 
 T = TypeVar("T")
 
@@ -78,61 +74,29 @@ def batch(*records: str) -> RecordBatch:
     return pack([record.encode() for record in records])
 
 
-@dataclass
-class MetadataTable:
-    """The content of the metadata store, and the number of writes."""
+class AtomicStore(MemoryStore):
+    """Each operation, also an update, takes effect after one random moment."""
 
-    values: dict[str, VersionedValue] = field(default_factory=dict)
-    writes: int = 0
-    is_down: bool = False
-
-
-class FakeMetadataClient:
-    """The metadata client of one host. Each operation takes effect after a moment."""
-
-    def __init__(self, table: MetadataTable, rng: random.Random) -> None:
-        self._table = table
+    def __init__(self, rng: random.Random) -> None:
+        super().__init__()
         self._rng = rng
-
-    async def get(self, key: str, *, timeout_s: float = 5.0) -> VersionedValue | None:
-        await self._travel()
-        return self._table.values.get(key)
-
-    async def put(
-        self,
-        key: str,
-        value: VersionedValue,
-        precondition: Precondition,
-        *,
-        timeout_s: float = 5.0,
-    ) -> None:
-        await self._travel()
-        found = self._table.values.get(key)
-        match precondition:
-            case MatchesVersion(version) if found is None or found.version != version:
-                raise PreconditionNotMet("another version", found.version if found else None)
-            case DoesNotExist() if found is not None:
-                raise PreconditionNotMet("exists", found.version)
-            case _:
-                self._table.values[key] = value
-                self._table.writes += 1
 
     async def update(
         self, key: str, edit: Callable[[bytes | None], bytes | None], *, timeout_s: float = 5.0
     ) -> bytes | None:
-        await self._travel()
-        found = self._table.values.get(key)
+        await self._travel(executed=True)
+        found = self.values.get(key)
         blob = edit(None if found is None else found.data)
         if blob is None:
             return None if found is None else found.data
         version = Version(1 if found is None else found.version + 1)
-        self._table.values[key] = VersionedValue(version, blob)
-        self._table.writes += 1
+        self.values[key] = VersionedValue(version, blob)
+        self.writes += 1
         return blob
 
-    async def _travel(self) -> None:
+    async def _travel(self, *, executed: bool) -> None:
         await asyncio.sleep(self._rng.uniform(0.0005, 0.003))
-        if self._table.is_down:
+        if not self.available:
             raise MetadataUnavailable("the store is down", maybe_executed=True)
 
 
@@ -167,12 +131,11 @@ class Host:
         self.log_store = store
         self.log_server = LogServer(store, self.fabric, self.clock, self.tasks)
         self.log_server.start(self.mode)
-        client = FakeMetadataClient(world.table, rng)
-        metadata = cast(MetadataClient, client)
+        metadata = cast(MetadataClient, world.table)
         self.repaired = RepairedLogServer(self.log_server, store, self.cache, metadata, self.clock)
-        self.sync = MetadataSync(self.cache, self.fabric, self._reader(client), 1.0)
+        self.sync = MetadataSync(self.cache, self.fabric, self._read, 1.0)
         self.tasks.spawn(TaskKind.METADATA_SYNC, "sync", self.sync.run())
-        self.keeper = ChainKeeper(self.cache, cast(MetadataClient, client))
+        self.keeper = ChainKeeper(self.cache, metadata)
         self.tasks.spawn(TaskKind.BIFROST, "keeper", self.keeper.run())
         self.provider = ReplicatedProvider(
             self.cache,
@@ -193,12 +156,9 @@ class Host:
             hung_disks=lambda: self.hung,
         )
 
-    def _reader(self, client: FakeMetadataClient) -> Callable[[str], Coroutine[Any, Any, Any]]:
-        async def read(key: str) -> bytes | None:
-            value = await client.get(key)
-            return value.data if value is not None else None
-
-        return read
+    async def _read(self, key: str) -> bytes | None:
+        value = await self.world.table.get(key)
+        return value.data if value is not None else None
 
     async def run(self, activity: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine inside the host and wait for it. Never returns if the host is killed."""
@@ -213,19 +173,17 @@ class Host:
         return self.provider.loglet(params)
 
 
-class World:
+class World(SimWorld):
     """All hosts, and the state that outlives them."""
 
     def __init__(self, loop: SimLoop, *, hosts: int = 3, kind: ProviderKind | None = None) -> None:
-        self.loop = loop
+        super().__init__(loop)
         self.rng = loop.streams.stream("test")
-        self.network = SimNetwork(loop, loop.streams.stream("network"))
         self.sequencer_options = SequencerOptions()
-        self.table = MetadataTable()
+        self.table = AtomicStore(self.rng)
         self.hosts: dict[int, Host] = {}
         self.spawned: list[asyncio.Task[Any]] = []
         loop.world = self  # type: ignore[attr-defined]  # lives as long as the loop
-        self._media: dict[PlainNodeId, SimMedium] = {}
         self._count = hosts
         self.nodes = self._nodes()
         configuration = ProviderConfiguration(kind or ProviderKind.REPLICATED, REPLICATION, hosts)
@@ -252,10 +210,9 @@ class World:
         return f"http://node-{number}:5122/"
 
     def medium(self, node: PlainNodeId) -> SimMedium:
-        if node not in self._media:
-            stream = self.loop.streams.stream(f"disk-{node}")
-            self._media[node] = SimMedium(self.name(node), stream)
-        return self._media[node]
+        if (name := self.name(node)) not in self._media:
+            self._media[name] = SimMedium(name, self.loop.streams.stream(f"disk-{node}"))
+        return self._media[name]
 
     def is_alive(self, node: GenerationalNodeId) -> bool:
         host = self.hosts.get(node.id)

@@ -172,7 +172,7 @@ def test_a_cut_off_sequencer_learns_that_it_was_replaced() -> None:
         streaming = first.spawn(old.stream(200, 0.002))
         await asyncio.sleep(world.rng.uniform(0.05, 0.2))
         world.network.partition([["node-1"], ["node-2", "node-3"]])
-        world.table.is_down = False
+        world.table.available = True
 
         async def take_over() -> None:
             while True:
@@ -446,13 +446,13 @@ def test_chains_cannot_change_while_the_metadata_store_is_away() -> None:
 
     async def story(world: World) -> None:
         host = world.hosts[1]
-        world.table.is_down = True
+        world.table.available = False
         with pytest.raises(LogUnavailable):
             await host.run(host.bifrost.ensure_log(LOG))
         writer = Writer(host, "a")
         await host.run(writer.stream(3, 0.1))
         assert not writer.written.lsns
-        world.table.is_down = False
+        world.table.available = True
         await asyncio.wait_for(host.run(writer.settled()), 10)
         assert writer.written.lsns == {1: 1, 2: 2, 3: 3}
         waiting = host.spawn(host.bifrost.ensure_log(LogId(5)))

@@ -12,7 +12,6 @@ from restate_node.cluster.membership import Membership
 from restate_node.fabric.router import Reply
 from restate_node.runtime.simulated.hosts import Death, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import (
     LeaderEpoch,
@@ -27,6 +26,7 @@ from restate_node.types.options.gossip import GossipOptions
 from tests.fabric.fabric_world import CLUSTER, FabricHost, address
 from tests.fabric.fabric_world import node as life
 from tests.waiting import until
+from tests.worlds import SimWorld
 
 OPTIONS = GossipOptions(tick_interval_ms=10, suspect_interval_ms=50)
 PATIENCE_S = 10.0
@@ -38,12 +38,11 @@ class Member:
     host: FabricHost
 
 
-class World:
+class World(SimWorld):
     """Nodes that share one nodes configuration."""
 
     def __init__(self, loop: SimLoop) -> None:
-        self.loop = loop
-        self.network = SimNetwork(loop, loop.streams.stream("network"))
+        super().__init__(loop)
         self.clock = SimClock(loop)
         self.nodes: Watch[NodesConfiguration | None] = Watch(None)
         self.running: dict[int, Member] = {}

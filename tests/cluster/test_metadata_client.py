@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import pytest
 
@@ -18,8 +17,7 @@ from restate_node.cluster.metadata_client import (
 )
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.messages.metadata import (
@@ -50,6 +48,7 @@ from restate_node.types.metadata_kv import (
 )
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.wire.storage_codec import encode_shape
+from tests.worlds import SimWorld
 
 VALUE = VersionedValue(Version(3), encode_shape({"version": 3}))
 
@@ -64,13 +63,12 @@ def leader_is(host: str, node: int) -> NotLeading:
     return NotLeading(LeaderHint(PlainNodeId(node), address(host)))
 
 
-@dataclass(slots=True)
-class World:
+class World(SimWorld):
     """Scripted servers, what they were asked, and one client."""
 
-    loop: SimLoop
-    network: SimNetwork
-    asked: list[tuple[str, Operation]]
+    def __init__(self, loop: SimLoop) -> None:
+        super().__init__(loop)
+        self.asked: list[tuple[str, Operation]] = []
 
     def _fabric(self, host: str, cluster: str, fingerprint: int) -> tuple[Fabric, MetadataCache]:
         incarnation = self.loop.boot(host)
@@ -104,11 +102,7 @@ class World:
 
 
 def run(test: Callable[[World], Awaitable[None]]) -> None:
-    async def main(loop: SimLoop) -> None:
-        network = SimNetwork(loop, loop.streams.stream("network"))
-        await test(World(loop, network, []))
-
-    simulate(1, main)
+    World.tell(test, [1])
 
 
 def test_follows_hints_and_remembers_the_leader() -> None:

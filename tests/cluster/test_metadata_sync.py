@@ -6,15 +6,13 @@ Two hosts of the simulator; the store is a dictionary that can be taken away.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import pytest
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_sync import MetadataSync, Superseded
 from restate_node.fabric.fabric import Fabric
-from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, Version
 from restate_node.types.log.chains import Chain, InMemorySegment, Logs
@@ -26,6 +24,7 @@ from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.storage_codec import decode_version
+from tests.worlds import SimWorld
 
 N1, N2 = PlainNodeId(1), PlainNodeId(2)
 ROUND_S = 5.0
@@ -47,10 +46,9 @@ def address(number: PlainNodeId) -> str:
     return f"http://node-{number}:5122/"
 
 
-class SyncWorld:
+class SyncWorld(SimWorld):
     def __init__(self, loop: SimLoop) -> None:
-        self.loop = loop
-        self.network = SimNetwork(loop, loop.streams.stream("network"))
+        super().__init__(loop)
         self.store: dict[str, bytes] | None = {}
         self.reads = 0
         self.caches: list[MetadataCache] = []
@@ -82,15 +80,7 @@ class SyncWorld:
         return decode_version(self.store[key]) if key in self.store else None
 
 
-def tell(story: Callable[[SyncWorld], Awaitable[None]]) -> None:
-    for seed in range(3):
-
-        async def main(loop: SimLoop) -> None:
-            await story(SyncWorld(loop))
-
-        simulate(seed, main)
-
-
+tell = SyncWorld.tell
 PEER_2 = Peer(GenerationalNodeId(N2, 1), address(N2))
 
 

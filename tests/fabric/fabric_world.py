@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
-from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration
+from tests.worlds import SimWorld
 
 CLUSTER = "a-cluster"
 
@@ -58,18 +57,11 @@ class FabricHost:
         return self.fabric
 
 
-class FabricWorld:
+class FabricWorld(SimWorld):
     def __init__(self, loop: SimLoop) -> None:
-        self.loop = loop
-        self.network = SimNetwork(loop, loop.streams.stream("network"))
+        super().__init__(loop)
         self.one = FabricHost(self.network, loop, 1)
         self.two = FabricHost(self.network, loop, 2)
 
 
-def tell(story: Callable[[FabricWorld], Awaitable[None]], seeds: range = range(3)) -> None:
-    for seed in seeds:
-
-        async def main(loop: SimLoop) -> None:
-            await story(FabricWorld(loop))
-
-        simulate(seed, main)
+tell = FabricWorld.tell

@@ -10,9 +10,7 @@ from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
-from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import SimMedium
-from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import ShutdownCause
 from restate_node.types.log.replication import ReplicationProperty
@@ -20,25 +18,19 @@ from restate_node.types.messages.processors import DetailedRunMode
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.types.options.node import NodeOptions
 from tests.waiting import until
+from tests.worlds import SimWorld
 
 
-class NodeWorld:
+class NodeWorld(SimWorld):
     """Hosts `node-1`, `node-2`, …, each with a disk that outlives its processes."""
 
     def __init__(self, loop: SimLoop) -> None:
-        self.loop = loop
-        self.network = SimNetwork(loop, loop.streams.stream("network"))
+        super().__init__(loop)
         self.services = SimServices(loop, loop.streams.stream("services"))
         self.nodes: dict[str, Node] = {}
         self.causes: dict[str, ShutdownCause] = {}
         self.errors: dict[str, Exception] = {}
-        self._media: dict[str, SimMedium] = {}
         self._lives: dict[str, Incarnation] = {}
-
-    def medium(self, name: str) -> SimMedium:
-        if name not in self._media:
-            self._media[name] = SimMedium(name, self.loop.streams.stream(f"disk {name}"))
-        return self._media[name]
 
     def start(self, name: str, **changes: Any) -> None:
         """Start a process of that node. Its outcome is recorded in `causes` or `errors`."""
@@ -86,10 +78,7 @@ class NodeWorld:
 def run(scenario: Callable[[NodeWorld], Awaitable[None]], seed: int = 1) -> None:
     """Run a scenario; an error of any task fails it."""
 
-    async def main(loop: SimLoop) -> None:
-        await scenario(NodeWorld(loop))
-
-    simulate(seed, main)
+    NodeWorld.tell(scenario, [seed])
 
 
 def _options(name: str, changes: dict[str, Any]) -> NodeOptions:

@@ -14,6 +14,7 @@ from restate_node.runtime.tasks import (
     TaskKind,
     task_group,
 )
+from tests.worlds import simulated
 
 
 async def forever(ended: list[str], name: str) -> None:
@@ -45,33 +46,27 @@ def test_what_a_failure_means(kind: TaskKind) -> None:
     simulate(1, main)
 
 
-def test_ends_that_are_no_failures() -> None:
+@simulated()
+async def test_ends_that_are_no_failures() -> None:
     """Goal: returning and being cancelled stop nothing."""
-
-    async def main(loop: SimLoop) -> None:
-        center = TaskCenter()
-        center.spawn(TaskKind.WORKER, "returns", asyncio.sleep(0))
-        center.spawn(TaskKind.WORKER, "cancelled", asyncio.sleep(9)).cancel()
-        await asyncio.sleep(1)
-        assert not center.is_stopping
-        assert len(center) == 0
-
-    simulate(1, main)
+    center = TaskCenter()
+    center.spawn(TaskKind.WORKER, "returns", asyncio.sleep(0))
+    center.spawn(TaskKind.WORKER, "cancelled", asyncio.sleep(9)).cancel()
+    await asyncio.sleep(1)
+    assert not center.is_stopping
+    assert len(center) == 0
 
 
-def test_the_first_cause_counts_and_wakes_the_node() -> None:
+@simulated()
+async def test_the_first_cause_counts_and_wakes_the_node() -> None:
     """Goal: the first cause counts, and later ones change nothing."""
-
-    async def main(loop: SimLoop) -> None:
-        center = TaskCenter()
-        waiting = asyncio.ensure_future(center.shutdown_requested())
-        await asyncio.sleep(0.1)
-        center.request_shutdown("first")
-        center.request_shutdown("second")
-        assert (await waiting).reason == "first"
-        assert (await center.shutdown_requested()).reason == "first"
-
-    simulate(1, main)
+    center = TaskCenter()
+    waiting = asyncio.ensure_future(center.shutdown_requested())
+    await asyncio.sleep(0.1)
+    center.request_shutdown("first")
+    center.request_shutdown("second")
+    assert (await waiting).reason == "first"
+    assert (await center.shutdown_requested()).reason == "first"
 
 
 def test_stages_end_in_order() -> None:
@@ -128,55 +123,46 @@ def test_a_stubborn_task_is_abandoned_and_the_rest_still_stops() -> None:
     simulate(1, main)
 
 
-def test_a_stage_that_stops_takes_no_new_tasks() -> None:
+@simulated()
+async def test_a_stage_that_stops_takes_no_new_tasks() -> None:
     """Goal: spawning into a stopped stage gives a cancelled task. Later stages still work."""
+    center = TaskCenter()
+    ran: list[str] = []
 
-    async def main(loop: SimLoop) -> None:
-        center = TaskCenter()
-        ran: list[str] = []
+    async def run(name: str) -> None:
+        ran.append(name)
 
-        async def run(name: str) -> None:
-            ran.append(name)
+    def before(stage: int) -> None:
+        if stage == TaskKind.LOG_SERVER.stage:
+            center.spawn(TaskKind.WORKER, "too late", run("too late"))
+            center.spawn(TaskKind.METADATA_SERVER, "in time", run("in time"))
 
-        def before(stage: int) -> None:
-            if stage == TaskKind.LOG_SERVER.stage:
-                center.spawn(TaskKind.WORKER, "too late", run("too late"))
-                center.spawn(TaskKind.METADATA_SERVER, "in time", run("in time"))
-
-        await center.stop(timeout_s=1.0, before_stage=before)
-        await asyncio.sleep(0)
-        assert "too late" not in ran
-
-    simulate(1, main)
+    await center.stop(timeout_s=1.0, before_stage=before)
+    await asyncio.sleep(0)
+    assert "too late" not in ran
 
 
-def test_the_number_of_tasks_is_bounded() -> None:
+@simulated()
+async def test_the_number_of_tasks_is_bounded() -> None:
     """Goal: tasks above the limit are cancelled. Method: four where two are allowed."""
-
-    async def main(loop: SimLoop) -> None:
-        center = TaskCenter(tasks_max=2)
-        tasks = [center.spawn(TaskKind.REQUEST, "t", asyncio.sleep(1)) for _ in range(4)]
-        await asyncio.wait(tasks)
-        assert [task.cancelled() for task in tasks] == [False, False, True, True]
-
-    simulate(1, main)
+    center = TaskCenter(tasks_max=2)
+    tasks = [center.spawn(TaskKind.REQUEST, "t", asyncio.sleep(1)) for _ in range(4)]
+    await asyncio.wait(tasks)
+    assert [task.cancelled() for task in tasks] == [False, False, True, True]
 
 
-def test_only_requests_are_limited() -> None:
+@simulated()
+async def test_only_requests_are_limited() -> None:
     """Goal: many invocations neither lose their tasks nor shut out requests. Method: five where two
     requests are allowed, before and after three requests.
     """
-
-    async def main(loop: SimLoop) -> None:
-        center = TaskCenter(tasks_max=2)
-        others = [TaskKind.PARTITION_PROCESSOR] * 5
-        for _ in range(2):
-            kinds = [*others, *[TaskKind.REQUEST] * 3, *others]
-            tasks = [center.spawn(kind, "t", asyncio.sleep(1)) for kind in kinds]
-            await asyncio.wait(tasks)
-            assert [at for at, task in enumerate(tasks) if task.cancelled()] == [7]
-
-    simulate(1, main)
+    center = TaskCenter(tasks_max=2)
+    others = [TaskKind.PARTITION_PROCESSOR] * 5
+    for _ in range(2):
+        kinds = [*others, *[TaskKind.REQUEST] * 3, *others]
+        tasks = [center.spawn(kind, "t", asyncio.sleep(1)) for kind in kinds]
+        await asyncio.wait(tasks)
+        assert [at for at, task in enumerate(tasks) if task.cancelled()] == [7]
 
 
 async def test_a_task_continues_after_its_group_has_failed() -> None:

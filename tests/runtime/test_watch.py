@@ -6,6 +6,7 @@ import asyncio
 
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch, first_change
+from tests.worlds import simulated
 
 
 def test_no_change_is_slept_through() -> None:
@@ -39,95 +40,80 @@ def test_no_change_is_slept_through() -> None:
         simulate(seed, main)
 
 
-def test_equal_values_wake_nobody_and_touch_does() -> None:
+@simulated()
+async def test_equal_values_wake_nobody_and_touch_does() -> None:
     """Goal: a value changed in place is published by `touch` alone."""
-
-    async def main(loop: SimLoop) -> None:
-        watch = Watch([1])
-        waiting = asyncio.ensure_future(watch.changed(watch.revision))
-        await asyncio.sleep(0)
-        watch.set([1])
-        await asyncio.sleep(0.1)
-        assert not waiting.done()
-        watch.touch()
-        assert await waiting == [1]
-
-    simulate(1, main)
+    watch = Watch([1])
+    waiting = asyncio.ensure_future(watch.changed(watch.revision))
+    await asyncio.sleep(0)
+    watch.set([1])
+    await asyncio.sleep(0.1)
+    assert not waiting.done()
+    watch.touch()
+    assert await waiting == [1]
 
 
-def test_a_change_before_the_wait_returns_at_once() -> None:
+@simulated()
+async def test_a_change_before_the_wait_returns_at_once() -> None:
     """Goal: a wait with an older revision returns at once."""
-
-    async def main(loop: SimLoop) -> None:
-        watch = Watch(0)
-        revision = watch.revision
-        watch.set(1)
-        assert await watch.changed(revision) == 1
-        assert await watch.until(lambda value: value == 1) == 1
-
-    simulate(1, main)
+    watch = Watch(0)
+    revision = watch.revision
+    watch.set(1)
+    assert await watch.changed(revision) == 1
+    assert await watch.until(lambda value: value == 1) == 1
 
 
-def test_until_skips_what_does_not_satisfy() -> None:
+@simulated()
+async def test_until_skips_what_does_not_satisfy() -> None:
     """Goal: `until` returns for the first value that fits. Method: three values."""
-
-    async def main(loop: SimLoop) -> None:
-        watch = Watch(0)
-        waiting = asyncio.ensure_future(watch.until(lambda value: value > 2))
-        for value in (1, 2, 3):
-            await asyncio.sleep(0.01)
-            assert not waiting.done()
-            watch.set(value)
-        assert await waiting == 3
-
-    simulate(1, main)
+    watch = Watch(0)
+    waiting = asyncio.ensure_future(watch.until(lambda value: value > 2))
+    for value in (1, 2, 3):
+        await asyncio.sleep(0.01)
+        assert not waiting.done()
+        watch.set(value)
+    assert await waiting == 3
 
 
-def test_cancelled_waits_leave_nothing_behind() -> None:
+@simulated()
+async def test_cancelled_waits_leave_nothing_behind() -> None:
     """Goal: no growth by readers that give up; those that stay are still woken, also when a cancel
     and a change meet in one turn."""
-
-    async def main(loop: SimLoop) -> None:
-        watch = Watch(0)
-        staying = asyncio.ensure_future(watch.changed(0))
-        for _ in range(100):
-            leaving = asyncio.ensure_future(watch.changed(0))
-            await asyncio.sleep(0)
-            leaving.cancel()
-            await asyncio.wait([leaving])
-        assert len(watch._waiters) == 1  # pyright: ignore[reportPrivateUsage]
+    watch = Watch(0)
+    staying = asyncio.ensure_future(watch.changed(0))
+    for _ in range(100):
         leaving = asyncio.ensure_future(watch.changed(0))
         await asyncio.sleep(0)
-        watch.set(1)
         leaving.cancel()
         await asyncio.wait([leaving])
-        assert await staying == 1
-        assert not watch._waiters  # pyright: ignore[reportPrivateUsage]
+    assert len(watch._waiters) == 1  # pyright: ignore[reportPrivateUsage]
+    leaving = asyncio.ensure_future(watch.changed(0))
+    await asyncio.sleep(0)
+    watch.set(1)
+    leaving.cancel()
+    await asyncio.wait([leaving])
+    assert await staying == 1
+    assert not watch._waiters  # pyright: ignore[reportPrivateUsage]
 
-    simulate(1, main)
 
-
-def test_first_change_of_several() -> None:
+@simulated()
+async def test_first_change_of_several() -> None:
     """Goal: a task that waits for several watches wakes for each, and leaves no waiter in the
     others. Method: change them in turn, once before and once during the wait; abandon one wait."""
-
-    async def main(loop: SimLoop) -> None:
-        one, other = Watch(0), Watch(0)
-        for changed in (one, other):
-            seen = ((one, one.revision), (other, other.revision))
-            changed.touch()
-            await first_change(*seen)
-            seen = ((one, one.revision), (other, other.revision))
-            waiting = asyncio.ensure_future(first_change(*seen))
-            await asyncio.sleep(0)
-            assert not waiting.done()
-            changed.touch()
-            await asyncio.wait_for(waiting, 1)
-        given_up = asyncio.ensure_future(first_change((one, one.revision), (other, other.revision)))
+    one, other = Watch(0), Watch(0)
+    for changed in (one, other):
+        seen = ((one, one.revision), (other, other.revision))
+        changed.touch()
+        await first_change(*seen)
+        seen = ((one, one.revision), (other, other.revision))
+        waiting = asyncio.ensure_future(first_change(*seen))
         await asyncio.sleep(0)
-        assert (one.waiter_count, other.waiter_count) == (1, 1)
-        given_up.cancel()
-        await asyncio.wait([given_up])
-        assert (one.waiter_count, other.waiter_count) == (0, 0)
-
-    simulate(1, main)
+        assert not waiting.done()
+        changed.touch()
+        await asyncio.wait_for(waiting, 1)
+    given_up = asyncio.ensure_future(first_change((one, one.revision), (other, other.revision)))
+    await asyncio.sleep(0)
+    assert (one.waiter_count, other.waiter_count) == (1, 1)
+    given_up.cancel()
+    await asyncio.wait([given_up])
+    assert (one.waiter_count, other.waiter_count) == (0, 0)

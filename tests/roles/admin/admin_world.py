@@ -4,14 +4,11 @@ the admin role share.
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_client import AsyncEdit
-from restate_node.cluster.metadata_errors import MetadataUnavailable, PreconditionNotMet
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
@@ -28,15 +25,8 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.gossip import BrokenLink, DiskVerdicts, Leadership
 from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import (
-    DoesNotExist,
-    MatchesVersion,
-    Precondition,
-    VersionedValue,
-)
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState
 from restate_node.types.partitions import PartitionTable
-from restate_node.wire.storage_codec import decode_version
 
 ALL_ROLES = frozenset(Role)
 
@@ -95,60 +85,6 @@ class HandLiveness:
         self.states.set({**self.states.value, node.id: state})
         others = {other for other in self.alive.value if other.id != node.id}
         self.alive.set(frozenset(others | ({node} if state is Believed.ALIVE else set())))
-
-
-class MemoryStore:
-    """The metadata store's contract in a dictionary; may be taken away."""
-
-    def __init__(self) -> None:
-        self.values: dict[str, VersionedValue] = {}
-        self.available = True
-        self.writes = 0
-        self.reads = 0
-
-    async def get(self, key: str, *, timeout_s: float = 5.0) -> VersionedValue | None:
-        await self._travel(executed=False)
-        self.reads += 1
-        return self.values.get(key)
-
-    async def put(
-        self,
-        key: str,
-        value: VersionedValue,
-        precondition: Precondition,
-        *,
-        timeout_s: float = 5.0,
-    ) -> None:
-        await self._travel(executed=True)
-        found = self.values.get(key)
-        version = None if found is None else found.version
-        if isinstance(precondition, DoesNotExist) and found is not None:
-            raise PreconditionNotMet("exists", version)
-        if isinstance(precondition, MatchesVersion) and version != precondition.version:
-            raise PreconditionNotMet("another version", version)
-        self.values[key] = value
-        self.writes += 1
-
-    async def update(self, key: str, edit: Callable[[bytes | None], bytes | None]) -> bytes | None:
-        async def at_once(blob: bytes | None) -> bytes | None:
-            return edit(blob)
-
-        return await self.update_async(key, at_once)
-
-    async def update_async(self, key: str, edit: AsyncEdit) -> bytes | None:
-        found = await self.get(key)
-        blob = await edit(None if found is None else found.data)
-        if blob is None:
-            return None if found is None else found.data
-        condition = DoesNotExist() if found is None else MatchesVersion(found.version)
-        await self.put(key, VersionedValue(decode_version(blob), blob), condition)
-        return blob
-
-    async def _travel(self, *, executed: bool) -> None:
-        await asyncio.sleep(0.002)
-        if not self.available:
-            await asyncio.sleep(0.2)
-            raise MetadataUnavailable("no majority", maybe_executed=executed)
 
 
 @dataclass

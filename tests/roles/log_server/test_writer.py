@@ -8,48 +8,43 @@ from restate_node.roles.log_server.log_store import METADATA, LogStore, Put
 from restate_node.roles.log_server.writer import GATHERED_BYTES_MAX, Writer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.medium import SimMedium
+from tests.worlds import simulated
 
 ROW = Put(METADATA, b"key", b"value")
 LARGE_ROW = Put(METADATA, b"large", bytes(GATHERED_BYTES_MAX + 1))
 
 
-def test_stopped_writer_touches_a_closed_store_no_more() -> None:
+@simulated()
+async def test_stopped_writer_touches_a_closed_store_no_more(loop: SimLoop) -> None:
     """Goal: a store that closes is not written to. How: stage, stop and close in one turn.
 
     What was staged, before and after, is denied, and the write that was due does nothing.
     """
-
-    async def main(loop: SimLoop) -> None:
-        disk = SimDisk(SimMedium("host", loop.streams.stream("disk")), loop.boot("host"))
-        store = LogStore.open(disk)
-        failures: list[StoreError] = []
-        writer = Writer(store.store, failures.append)
-        answers: list[bool] = []
-        writer.stage([LARGE_ROW], answers.append)
-        writer.stop()
-        await store.store.close()
-        writer.stage([ROW], answers.append)
-        await asyncio.sleep(1)
-        assert answers == [False, False]
-        assert failures == []
-
-    simulate(1, main)
+    disk = SimDisk(SimMedium("host", loop.streams.stream("disk")), loop.boot("host"))
+    store = LogStore.open(disk)
+    failures: list[StoreError] = []
+    writer = Writer(store.store, failures.append)
+    answers: list[bool] = []
+    writer.stage([LARGE_ROW], answers.append)
+    writer.stop()
+    await store.store.close()
+    writer.stage([ROW], answers.append)
+    await asyncio.sleep(1)
+    assert answers == [False, False]
+    assert failures == []
 
 
-def test_only_many_bytes_are_written_before_their_round() -> None:
+@simulated()
+async def test_only_many_bytes_are_written_before_their_round(loop: SimLoop) -> None:
     """Goal: small rows share a write, and large ones do not pile up. How: no round begins."""
-
-    async def main(loop: SimLoop) -> None:
-        disk = SimDisk(SimMedium("host", loop.streams.stream("disk")), loop.boot("host"))
-        store = LogStore.open(disk).store
-        answers: list[object] = []
-        writer = Writer(store, answers.append)
-        for row, visible in ((ROW, None), (LARGE_ROW, ROW.value)):
-            writer.stage([row], answers.append)
-            await asyncio.sleep(1)
-            assert store.get(METADATA, ROW.key) == visible
-        assert answers == []
-
-    simulate(1, main)
+    disk = SimDisk(SimMedium("host", loop.streams.stream("disk")), loop.boot("host"))
+    store = LogStore.open(disk).store
+    answers: list[object] = []
+    writer = Writer(store, answers.append)
+    for row, visible in ((ROW, None), (LARGE_ROW, ROW.value)):
+        writer.stage([row], answers.append)
+        await asyncio.sleep(1)
+        assert store.get(METADATA, ROW.key) == visible
+    assert answers == []

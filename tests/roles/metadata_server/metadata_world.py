@@ -15,8 +15,7 @@ from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.medium import DiskOptions, SimMedium
-from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.medium import DiskOptions
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.messages.metadata import Executed, MetadataServerPhase
@@ -34,6 +33,7 @@ from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.storage_codec import encode_shape
 from tests.waiting import until
+from tests.worlds import SimWorld
 
 T = TypeVar("T")
 
@@ -95,7 +95,7 @@ class Machine:
         return self.incarnation.alive and bool(server and server.replica and server.replica.leads)
 
 
-class World:
+class World(SimWorld):
     """Machines by host name. Each restart creates a new process on the same disk."""
 
     def __init__(
@@ -104,18 +104,9 @@ class World:
         options: MetadataServerOptions | None = None,
         disk: DiskOptions | None = None,
     ) -> None:
-        self.loop = loop
+        super().__init__(loop, disk)
         self.options = options or MetadataServerOptions()
-        self.network = SimNetwork(loop, loop.streams.stream("network"))
         self.machines: dict[str, Machine] = {}
-        self._disk = disk
-        self._media: dict[str, SimMedium] = {}
-
-    def medium(self, host: str) -> SimMedium:
-        if host not in self._media:
-            stream = self.loop.streams.stream(f"disk {host}")
-            self._media[host] = SimMedium(host, stream, self._disk)
-        return self._media[host]
 
     def swap_disk(self, host: str, other: str) -> None:
         """From now on `host` starts on the disk of the other one."""

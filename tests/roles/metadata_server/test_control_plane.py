@@ -29,6 +29,7 @@ from tests.roles.metadata_server.metadata_world import (
     first_nodes,
 )
 from tests.waiting import until
+from tests.worlds import simulated
 
 PREFIX = f"[{address('n1')}] "
 NONE = metadata_pb2.Precondition(kind=metadata_pb2.NONE)
@@ -276,39 +277,36 @@ def test_requests_for_another_cluster_are_denied() -> None:
     on_one_node(test)
 
 
-def test_a_follower_and_a_standby_send_tools_elsewhere() -> None:
+@simulated()
+async def test_a_follower_and_a_standby_send_tools_elsewhere(loop: SimLoop) -> None:
     """Goal: codes that make tools try the next node. Method: read and remove on a follower; then
     make it a standby and read again.
     """
+    world = World(loop)
+    await world.found(("n1", "n2", "n3"))
+    leader = world.leader()
+    assert leader is not None and leader.cache.me is not None
+    other = next(one for one in world.machines.values() if one is not leader)
+    assert other.cache.me is not None
+    order = server_pb2.RemoveNodeRequest(plain_node_id=other.cache.me.id)
+    with pytest.raises(GrpcError) as refused:
+        await world.run(other, server_of(other).remove_node(order))
+    assert refused.value.code is StatusCode.INTERNAL
+    text = "command needs to be processed by the metadata cluster leader"
+    assert refused.value.message == text
+    await _read_is_unavailable(world, other, f"not leader: ask N{leader.cache.me.id}")
+    await world.run(leader, server_of(leader).remove_node(order))
+    handlers = server_of(other)
 
-    async def main(loop: SimLoop) -> None:
-        world = World(loop)
-        await world.found(("n1", "n2", "n3"))
-        leader = world.leader()
-        assert leader is not None and leader.cache.me is not None
-        other = next(one for one in world.machines.values() if one is not leader)
-        assert other.cache.me is not None
-        order = server_pb2.RemoveNodeRequest(plain_node_id=other.cache.me.id)
-        with pytest.raises(GrpcError) as refused:
-            await world.run(other, server_of(other).remove_node(order))
-        assert refused.value.code is StatusCode.INTERNAL
-        text = "command needs to be processed by the metadata cluster leader"
-        assert refused.value.message == text
-        await _read_is_unavailable(world, other, f"not leader: ask N{leader.cache.me.id}")
-        await world.run(leader, server_of(leader).remove_node(order))
-        handlers = server_of(other)
+    def is_standby() -> bool:
+        assert other.server is not None
+        return other.server.phase.value == "standby"
 
-        def is_standby() -> bool:
-            assert other.server is not None
-            return other.server.phase.value == "standby"
-
-        await until(is_standby)
-        response = await world.run(other, handlers.status(Empty()))
-        assert response.status == common_pb2.MS_STANDBY
-        await _read_is_unavailable(world, other, "Not being part of the metadata store cluster.")
-        await world.run(other, handlers.add_node(Empty()))
-
-    simulate(1, main)
+    await until(is_standby)
+    response = await world.run(other, handlers.status(Empty()))
+    assert response.status == common_pb2.MS_STANDBY
+    await _read_is_unavailable(world, other, "Not being part of the metadata store cluster.")
+    await world.run(other, handlers.add_node(Empty()))
 
 
 async def _read_is_unavailable(world: World, machine: Machine, text: str) -> None:

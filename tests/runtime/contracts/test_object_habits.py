@@ -33,6 +33,7 @@ from tests.runtime.contracts.conftest import Client, habit_bucket
 from tests.runtime.contracts.habit_service import HabitService, refusal
 from tests.runtime.contracts.s3_service import OPTIONS
 from tests.runtime.contracts.test_objects_contract import MEBIBYTE, keys, pieces, whole
+from tests.waiting import until
 
 ALL = pytest.mark.parametrize("client", ["simulated", "s3", "gs"])
 REAL = pytest.mark.parametrize("client", ["s3", "gs"])
@@ -151,8 +152,7 @@ async def test_puts_pass_large_files(objects: ObjectStore, service: HabitService
     large = [objects.upload(f"{n}", pieces(*[bytes(MEBIBYTE)] * 9)) for n in range(5)]
     uploading = asyncio.gather(*large)
     async with asyncio.timeout(20):
-        while service.parts_waiting < 3:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: service.parts_waiting >= 3)
         await objects.put("records", bytes(6 * MEBIBYTE), Unconditional())
     service.parts_flow.set()
     await uploading

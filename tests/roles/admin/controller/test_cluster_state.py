@@ -33,6 +33,7 @@ from restate_node.types.messages.processors import (
 from restate_node.types.metadata import MetadataVersions
 from tests.roles.admin.admin_world import HandLiveness, Host, World, life
 from tests.waiting import until
+from tests.worlds import simulated
 
 LEADING = ProcessorStatus(
     PartitionId(0),
@@ -87,93 +88,81 @@ def test_every_member_is_alive_or_dead_after_the_first_round() -> None:
     assert nodes[PlainNodeId(3)] == DeadNode(77)
 
 
-def test_news_do_not_wait_for_the_heartbeat() -> None:
+@simulated(2)
+async def test_news_do_not_wait_for_the_heartbeat(loop: SimLoop) -> None:
     """Goal: a death and a moved leader show at once. Method: virtual time until they show."""
+    world = World(loop)
+    first, second = world.start(1), world.start(2)
+    answering(first)
+    answering(second)
+    liveness = HandLiveness(life(1), life(2))
+    made = collector(world, first, liveness)
+    await made.settled()
+    assert len(made.state.value.alive()) == 2
 
-    async def scenario(loop: SimLoop) -> None:
-        world = World(loop)
-        first, second = world.start(1), world.start(2)
-        answering(first)
-        answering(second)
-        liveness = HandLiveness(life(1), life(2))
-        made = collector(world, first, liveness)
-        await made.settled()
-        assert len(made.state.value.alive()) == 2
+    refreshed = made.state.value.refreshed_at
+    liveness.leaders.set({PartitionId(0): Leadership(PartitionId(0), LeaderEpoch(1), life(2))})
+    await until(lambda: made.state.value.refreshed_at > refreshed, 0.2)
 
-        refreshed = made.state.value.refreshed_at
-        liveness.leaders.set({PartitionId(0): Leadership(PartitionId(0), LeaderEpoch(1), life(2))})
-        await until(lambda: made.state.value.refreshed_at > refreshed, 0.2)
-
-        world.kill(2)
-        liveness.set(life(2), Believed.DEAD)
-        dead = PlainNodeId(2)
-        await until(lambda: isinstance(made.state.value.nodes[dead], DeadNode), 0.2)
-        assert made.state.value.nodes[dead].last_seen_ms is not None
-
-    simulate(2, scenario)
+    world.kill(2)
+    liveness.set(life(2), Believed.DEAD)
+    dead = PlainNodeId(2)
+    await until(lambda: isinstance(made.state.value.nodes[dead], DeadNode), 0.2)
+    assert made.state.value.nodes[dead].last_seen_ms is not None
 
 
-def test_what_a_former_life_said_is_not_the_present() -> None:
+@simulated(2)
+async def test_what_a_former_life_said_is_not_the_present(loop: SimLoop) -> None:
     """Goal: right after a node was stopped, the state does not contain its processors. Method: read
     it before the next round, while the node is leaving.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        world = World(loop)
-        first, second = world.start(1), world.start(2)
-        answering(first)
-        answering(second, LEADING)
-        liveness = HandLiveness(life(1), life(2))
-        made = collector(world, first, liveness)
-        assert len((await made.settled()).alive()) == 2
-        liveness.set(life(2), Believed.FAILING_OVER)
-        assert [entry.node for entry in (await made.settled()).alive()] == [life(1)]
-
-    simulate(2, scenario)
+    world = World(loop)
+    first, second = world.start(1), world.start(2)
+    answering(first)
+    answering(second, LEADING)
+    liveness = HandLiveness(life(1), life(2))
+    made = collector(world, first, liveness)
+    assert len((await made.settled()).alive()) == 2
+    liveness.set(life(2), Believed.FAILING_OVER)
+    assert [entry.node for entry in (await made.settled()).alive()] == [life(1)]
 
 
-def test_a_paused_node_does_not_report_the_past() -> None:
+@simulated(2)
+async def test_a_paused_node_does_not_report_the_past(loop: SimLoop) -> None:
     """Goal: the status is recent. Method: a node dies while the admin node is paused; read the
     state before the collector runs again.
     """
+    world = World(loop)
+    first, second = world.start(1), world.start(2)
+    answering(first)
+    answering(second)
 
-    async def scenario(loop: SimLoop) -> None:
-        world = World(loop)
-        first, second = world.start(1), world.start(2)
-        answering(first)
-        answering(second)
+    async def start() -> ClusterStateCollector:
+        return collector(world, first, HandLiveness(life(1), life(2)))
 
-        async def start() -> ClusterStateCollector:
-            return collector(world, first, HandLiveness(life(1), life(2)))
-
-        made = await loop.spawn(first.incarnation, start())
-        assert len((await made.settled()).alive()) == 2
-        loop.pause(first.incarnation)
-        world.kill(2)
-        await asyncio.sleep(10)
-        assert (await made.settled()).alive() == ()
-        loop.resume(first.incarnation)
-        assert [entry.node for entry in (await made.settled()).alive()] == [life(1)]
-
-    simulate(2, scenario)
+    made = await loop.spawn(first.incarnation, start())
+    assert len((await made.settled()).alive()) == 2
+    loop.pause(first.incarnation)
+    world.kill(2)
+    await asyncio.sleep(10)
+    assert (await made.settled()).alive() == ()
+    loop.resume(first.incarnation)
+    assert [entry.node for entry in (await made.settled()).alive()] == [life(1)]
 
 
-def test_silent_node_does_not_hold_back_the_others() -> None:
+@simulated(3)
+async def test_silent_node_does_not_hold_back_the_others(loop: SimLoop) -> None:
     """Goal: answers are published as they come. Method: one node never answers; the other's
     processor shows long before the timeout.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        world = World(loop)
-        first, second = world.start(1), world.start(2)
-        answering(first, LEADING)
-        second.fabric.router.on(GetNodeState, lambda _, request, reply: None)
-        made = collector(world, first, HandLiveness(life(1), life(2)))
-        await until(lambda: PlainNodeId(1) in made.state.value.nodes, 0.2)
-        state = await made.settled()
-        assert isinstance(state.nodes[PlainNodeId(2)], DeadNode)
-
-    simulate(3, scenario)
+    world = World(loop)
+    first, second = world.start(1), world.start(2)
+    answering(first, LEADING)
+    second.fabric.router.on(GetNodeState, lambda _, request, reply: None)
+    made = collector(world, first, HandLiveness(life(1), life(2)))
+    await until(lambda: PlainNodeId(1) in made.state.value.nodes, 0.2)
+    state = await made.settled()
+    assert isinstance(state.nodes[PlainNodeId(2)], DeadNode)
 
 
 def test_no_members_is_an_empty_state() -> None:

@@ -27,8 +27,9 @@ from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.partitions import LeadershipPolicy, NodeAffinity
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
-from tests.roles.admin.admin_world import HandLiveness, Host, MemoryStore, World, life
+from tests.roles.admin.admin_world import HandLiveness, Host, World, life
 from tests.waiting import until
+from tests.worlds import MemoryStore, simulated
 
 
 @dataclass
@@ -210,243 +211,210 @@ def test_the_first_placement_waits_for_those_on_their_way() -> None:
         assert not [text for text in events if text.startswith("move to")]
 
 
-def test_nothing_is_said_or_written_when_nothing_changes() -> None:
+@simulated()
+async def test_nothing_is_said_or_written_when_nothing_changes(loop: SimLoop) -> None:
     """Goal: a calm cluster stays calm. Method: thirty virtual seconds after it has settled."""
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 3, 6, 2)
-        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        await until(lambda: loop.time() > 15, 20)
-        before = [worker.heard for worker in cluster.workers.values()]
-        writes, events = cluster.store.writes, len(cluster.controllers[1].events)
-        leaders = cluster.leaders()
-        await until(lambda: loop.time() > 45, 40)
-        assert [worker.heard for worker in cluster.workers.values()] == before
-        assert cluster.store.writes == writes
-        assert len(cluster.controllers[1].events) == events
-        assert cluster.leaders() == leaders
-
-    simulate(1, scenario)
+    cluster = started(loop, 3, 6, 2)
+    await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+    await until(lambda: loop.time() > 15, 20)
+    before = [worker.heard for worker in cluster.workers.values()]
+    writes, events = cluster.store.writes, len(cluster.controllers[1].events)
+    leaders = cluster.leaders()
+    await until(lambda: loop.time() > 45, 40)
+    assert [worker.heard for worker in cluster.workers.values()] == before
+    assert cluster.store.writes == writes
+    assert len(cluster.controllers[1].events) == events
+    assert cluster.leaders() == leaders
 
 
-def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later() -> None:
+@simulated(2)
+async def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later(loop: SimLoop) -> None:
     """Goal: failover within half a second of the verdict; replicas wait for the node's return.
 
     Method: kill node 3, look at leaders, then at replica sets after the time it is expected back.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 3, 6, 2)
-        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        await until(lambda: loop.time() > 12, 15)
-        before = {p: cluster.replicas(p) for p in range(6)}
-        await cluster.kill(3)
-        await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
-        assert {p: cluster.replicas(p) for p in range(6)} == before
-        moved = {PlainNodeId(1), PlainNodeId(2)}
-        await until(lambda: all(cluster.replicas(p) == moved for p in range(6)), 9)
-
-    simulate(2, scenario)
+    cluster = started(loop, 3, 6, 2)
+    await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+    await until(lambda: loop.time() > 12, 15)
+    before = {p: cluster.replicas(p) for p in range(6)}
+    await cluster.kill(3)
+    await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
+    assert {p: cluster.replicas(p) for p in range(6)} == before
+    moved = {PlainNodeId(1), PlainNodeId(2)}
+    await until(lambda: all(cluster.replicas(p) == moved for p in range(6)), 9)
 
 
-def test_node_that_returns_soon_finds_its_replicas() -> None:
+@simulated(3)
+async def test_node_that_returns_soon_finds_its_replicas(loop: SimLoop) -> None:
     """Goal: a restart copies nothing, and the new process gets its partitions. Method: restart node
     3 within a second, as its next generation.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 3, 6, 2)
-        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        before = {p: cluster.replicas(p) for p in range(6)}
-        mine = {p for p in before if PlainNodeId(3) in before[p]}
-        await cluster.kill(3)
-        await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
-        cluster.start(3, generation=2)
-        cluster.world.partition(6, 2, version=2)
-        cluster.up(3, generation=2)
-        await until(lambda: set(cluster.workers[3].leads) == mine, 1.0)
-        assert {p: cluster.replicas(p) for p in range(6)} == before
-
-    simulate(3, scenario)
+    cluster = started(loop, 3, 6, 2)
+    await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+    before = {p: cluster.replicas(p) for p in range(6)}
+    mine = {p for p in before if PlainNodeId(3) in before[p]}
+    await cluster.kill(3)
+    await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
+    cluster.start(3, generation=2)
+    cluster.world.partition(6, 2, version=2)
+    cluster.up(3, generation=2)
+    await until(lambda: set(cluster.workers[3].leads) == mine, 1.0)
+    assert {p: cluster.replicas(p) for p in range(6)} == before
 
 
-def test_new_life_that_leads_already_is_wanted_to_lead() -> None:
+@simulated(7)
+async def test_new_life_that_leads_already_is_wanted_to_lead(loop: SimLoop) -> None:
     """Goal: the target leader is a node generation, not just a node. Method: node 2 restarts and
     appoints itself while it knows no other controller.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 2, 2, 1)
-        await until(lambda: cluster.is_led(2, {1, 2}), 1.0)
-        await until(lambda: loop.time() > 4, 5)
-        partition = next(p for p, leads in cluster.workers[2].leads.items() if leads)
-        await cluster.kill(2)
-        await until(lambda: loop.time() > 5, 6)
-        cluster.start(2, generation=2)
-        worker = cluster.workers[2]
-        worker.goes_on = worker.leads[partition] = True
-        worker.claim(partition)
-        cluster.world.partition(2, 1, version=2)
-        cluster.liveness.set(life(2, 2), Believed.SUSPECT)
-        await until(lambda: loop.time() > 8, 9)
-        cluster.up(2, generation=2)
-        await until(lambda: worker.instructed.get(partition, False), 5)
-
-    simulate(7, scenario)
+    cluster = started(loop, 2, 2, 1)
+    await until(lambda: cluster.is_led(2, {1, 2}), 1.0)
+    await until(lambda: loop.time() > 4, 5)
+    partition = next(p for p, leads in cluster.workers[2].leads.items() if leads)
+    await cluster.kill(2)
+    await until(lambda: loop.time() > 5, 6)
+    cluster.start(2, generation=2)
+    worker = cluster.workers[2]
+    worker.goes_on = worker.leads[partition] = True
+    worker.claim(partition)
+    cluster.world.partition(2, 1, version=2)
+    cluster.liveness.set(life(2, 2), Believed.SUSPECT)
+    await until(lambda: loop.time() > 8, 9)
+    cluster.up(2, generation=2)
+    await until(lambda: worker.instructed.get(partition, False), 5)
 
 
-def test_next_admin_takes_over_without_moving_leaders() -> None:
+@simulated(4)
+async def test_next_admin_takes_over_without_moving_leaders(loop: SimLoop) -> None:
     """Goal: the second controller adopts what it finds. Method: kill node 1, the controller; the
     leaders on the others stay, those of node 1 move; node 1's return moves none.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 3, 6, 2)
-        await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
-        await until(lambda: loop.time() > 4, 5)
-        staying = {p: nodes for p, nodes in cluster.leaders().items() if nodes != [1]}
-        await cluster.kill(1)
-        await until(lambda: cluster.is_led(6, {2, 3}), 1.5)
-        assert cluster.controllers[2].is_controller
-        assert staying.items() <= cluster.leaders().items()
-        leaders = cluster.leaders()
-        cluster.start(1, generation=2)
-        cluster.world.partition(6, 2, version=2)
-        cluster.up(1, generation=2)
-        await until(lambda: cluster.controllers[1].is_controller, 1)
-        await until(lambda: loop.time() > 8, 9)
-        assert not cluster.controllers[2].is_controller
-        assert cluster.leaders() == leaders
-
-    simulate(4, scenario)
+    cluster = started(loop, 3, 6, 2)
+    await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
+    await until(lambda: loop.time() > 4, 5)
+    staying = {p: nodes for p, nodes in cluster.leaders().items() if nodes != [1]}
+    await cluster.kill(1)
+    await until(lambda: cluster.is_led(6, {2, 3}), 1.5)
+    assert cluster.controllers[2].is_controller
+    assert staying.items() <= cluster.leaders().items()
+    leaders = cluster.leaders()
+    cluster.start(1, generation=2)
+    cluster.world.partition(6, 2, version=2)
+    cluster.up(1, generation=2)
+    await until(lambda: cluster.controllers[1].is_controller, 1)
+    await until(lambda: loop.time() > 8, 9)
+    assert not cluster.controllers[2].is_controller
+    assert cluster.leaders() == leaders
 
 
-def test_missing_metadata_store_delays_placement_and_ends_nothing() -> None:
+@simulated(5)
+async def test_missing_metadata_store_delays_placement_and_ends_nothing(loop: SimLoop) -> None:
     """Goal: the controller waits and goes on. Method: the store is away while the nodes start."""
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = Cluster(World(loop))
-        cluster.store.available = False
-        for node in (1, 2):
-            cluster.start(node)
-        cluster.world.partition(2, 2)
-        for node in (1, 2):
-            cluster.up(node)
-        await until(lambda: loop.time() > 5, 6)
-        assert cluster.store.values == {}
-        cluster.store.available = True
-        await until(lambda: cluster.is_led(2, {1, 2}), 1.5)
-        assert not cluster.world.hosts[1].tasks.is_stopping
-
-    simulate(5, scenario)
+    cluster = Cluster(World(loop))
+    cluster.store.available = False
+    for node in (1, 2):
+        cluster.start(node)
+    cluster.world.partition(2, 2)
+    for node in (1, 2):
+        cluster.up(node)
+    await until(lambda: loop.time() > 5, 6)
+    assert cluster.store.values == {}
+    cluster.store.available = True
+    await until(lambda: cluster.is_led(2, {1, 2}), 1.5)
+    assert not cluster.world.hosts[1].tasks.is_stopping
 
 
-def test_worker_that_forgot_is_instructed_again() -> None:
+@simulated(6)
+async def test_worker_that_forgot_is_instructed_again(loop: SimLoop) -> None:
     """Goal: instructions are repeated until the reports match. Method: a worker accepts and does
     nothing at first.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = Cluster(World(loop))
-        cluster.start(1)
-        cluster.workers[1].deaf = True
-        cluster.world.partition(1, 1)
-        cluster.up(1)
-        await until(lambda: cluster.workers[1].heard >= 2, 4)
-        assert cluster.workers[1].heard < 10
-        cluster.workers[1].deaf = False
-        await until(lambda: cluster.is_led(1, {1}), 3)
-
-    simulate(6, scenario)
+    cluster = Cluster(World(loop))
+    cluster.start(1)
+    cluster.workers[1].deaf = True
+    cluster.world.partition(1, 1)
+    cluster.up(1)
+    await until(lambda: cluster.workers[1].heard >= 2, 4)
+    assert cluster.workers[1].heard < 10
+    cluster.workers[1].deaf = False
+    await until(lambda: cluster.is_led(1, {1}), 3)
 
 
-def test_pinned_leader_moves_after_resync() -> None:
+@simulated(7)
+async def test_pinned_leader_moves_after_resync(loop: SimLoop) -> None:
     """Goal: an operator's change takes effect at a resync, before the next full read.
 
     Method: pin partition 0 to the node that follows, resync; the other controller refuses.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 2, 1, 2)
-        await until(lambda: cluster.is_led(1, {1, 2}), 1.0)
-        await until(lambda: loop.time() > 2, 3)
-        other = 3 - cluster.leaders()[0][0]
-        key = epoch_metadata_key(PartitionId(0))
-        metadata = decode_epoch_metadata(cluster.store.values[key].data)
-        policy = LeadershipPolicy(NodeAffinity(PlainNodeId(other)))
-        pinned = metadata.with_leadership_policy(policy)
-        blob = encode_epoch_metadata(pinned, PartitionId(0))
-        cluster.store.values[key] = VersionedValue(pinned.version, blob)
-        await cluster.controllers[1].resync([PartitionId(0), PartitionId(77)])
-        await until(lambda: cluster.leaders() == {0: [other]}, 1.0)
-        try:
-            await cluster.controllers[2].resync([])
-        except NotController as error:
-            assert str(error) == "Not the cluster controller leader"
-        else:
-            raise AssertionError("only the controller may be instructed")
-
-    simulate(7, scenario)
+    cluster = started(loop, 2, 1, 2)
+    await until(lambda: cluster.is_led(1, {1, 2}), 1.0)
+    await until(lambda: loop.time() > 2, 3)
+    other = 3 - cluster.leaders()[0][0]
+    key = epoch_metadata_key(PartitionId(0))
+    metadata = decode_epoch_metadata(cluster.store.values[key].data)
+    policy = LeadershipPolicy(NodeAffinity(PlainNodeId(other)))
+    pinned = metadata.with_leadership_policy(policy)
+    blob = encode_epoch_metadata(pinned, PartitionId(0))
+    cluster.store.values[key] = VersionedValue(pinned.version, blob)
+    await cluster.controllers[1].resync([PartitionId(0), PartitionId(77)])
+    await until(lambda: cluster.leaders() == {0: [other]}, 1.0)
+    try:
+        await cluster.controllers[2].resync([])
+    except NotController as error:
+        assert str(error) == "Not the cluster controller leader"
+    else:
+        raise AssertionError("only the controller may be instructed")
 
 
-def test_missed_poll_is_no_death() -> None:
+@simulated(8)
+async def test_missed_poll_is_no_death(loop: SimLoop) -> None:
     """Goal: a living node that does not answer in time keeps its leaders. Method: node 2 stops
     answering polls while the failure detector hears it.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 2, 2, 2)
-        await until(lambda: cluster.is_led(2, {1, 2}), 1.0)
-        await until(lambda: loop.time() > 3, 4)
-        leaders, events = cluster.leaders(), len(cluster.controllers[1].events)
-        router = cluster.world.hosts[2].fabric.router
-        router.forget(GetNodeState)
-        await until(lambda: loop.time() > 6, 4)
-        router.on(GetNodeState, cluster.workers[2].report)
-        await until(lambda: loop.time() > 9, 4)
-        assert cluster.leaders() == leaders
-        assert len(cluster.controllers[1].events) == events
-
-    simulate(8, scenario)
+    cluster = started(loop, 2, 2, 2)
+    await until(lambda: cluster.is_led(2, {1, 2}), 1.0)
+    await until(lambda: loop.time() > 3, 4)
+    leaders, events = cluster.leaders(), len(cluster.controllers[1].events)
+    router = cluster.world.hosts[2].fabric.router
+    router.forget(GetNodeState)
+    await until(lambda: loop.time() > 6, 4)
+    router.on(GetNodeState, cluster.workers[2].report)
+    await until(lambda: loop.time() > 9, 4)
+    assert cluster.leaders() == leaders
+    assert len(cluster.controllers[1].events) == events
 
 
-def test_malformed_epoch_metadata_is_left_alone() -> None:
+@simulated(9)
+async def test_malformed_epoch_metadata_is_left_alone(loop: SimLoop) -> None:
     """Goal: unreadable metadata is not overwritten. Method: garbage under one key."""
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = Cluster(World(loop))
-        key = epoch_metadata_key(PartitionId(0))
-        garbage = VersionedValue(Version(5), b"\x05{")
-        cluster.store.values[key] = garbage
-        cluster.start(1)
-        cluster.world.partition(2, 1)
-        cluster.up(1)
-        await until(lambda: 1 in cluster.leaders(), 1.0)
-        reads = cluster.store.reads
-        await until(lambda: loop.time() > 6, 7)
-        assert cluster.store.values[key] is garbage
-        assert cluster.store.reads - reads < 10
-
-    simulate(9, scenario)
+    cluster = Cluster(World(loop))
+    key = epoch_metadata_key(PartitionId(0))
+    garbage = VersionedValue(Version(5), b"\x05{")
+    cluster.store.values[key] = garbage
+    cluster.start(1)
+    cluster.world.partition(2, 1)
+    cluster.up(1)
+    await until(lambda: 1 in cluster.leaders(), 1.0)
+    reads = cluster.store.reads
+    await until(lambda: loop.time() > 6, 7)
+    assert cluster.store.values[key] is garbage
+    assert cluster.store.reads - reads < 10
 
 
-def test_new_controller_hears_everybody_before_it_decides() -> None:
+@simulated(10)
+async def test_new_controller_hears_everybody_before_it_decides(loop: SimLoop) -> None:
     """Goal: a leader whose first report is late is not deposed by a new controller. Method: node 2
     misses the first polls after node 1, the controller, died.
     """
-
-    async def scenario(loop: SimLoop) -> None:
-        cluster = started(loop, 3, 3, 3)
-        await until(lambda: cluster.is_led(3, {1, 2, 3}), 1.0)
-        await until(lambda: loop.time() > 3, 4)
-        of_third = [p for p, nodes in cluster.leaders().items() if nodes == [3]]
-        router = cluster.world.hosts[3].fabric.router
-        router.forget(GetNodeState)
-        await cluster.kill(1)
-        await until(lambda: loop.time() > 4, 4)
-        router.on(GetNodeState, cluster.workers[3].report)
-        await until(lambda: cluster.is_led(3, {2, 3}), 1.5)
-        assert of_third and all(cluster.leaders()[p] == [3] for p in of_third)
-        assert not {e.partition for e in cluster.controllers[2].events}.intersection(of_third)
-
-    simulate(10, scenario)
+    cluster = started(loop, 3, 3, 3)
+    await until(lambda: cluster.is_led(3, {1, 2, 3}), 1.0)
+    await until(lambda: loop.time() > 3, 4)
+    of_third = [p for p, nodes in cluster.leaders().items() if nodes == [3]]
+    router = cluster.world.hosts[3].fabric.router
+    router.forget(GetNodeState)
+    await cluster.kill(1)
+    await until(lambda: loop.time() > 4, 4)
+    router.on(GetNodeState, cluster.workers[3].report)
+    await until(lambda: cluster.is_led(3, {2, 3}), 1.5)
+    assert of_third and all(cluster.leaders()[p] == [3] for p in of_third)
+    assert not {e.partition for e in cluster.controllers[2].events}.intersection(of_third)

@@ -33,7 +33,8 @@ from restate_node.wire.metadata_keys import LOGS_KEY, PARTITION_TABLE_KEY
 from restate_node.wire.partitions import decode_partition_table, encode_partition_table
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 from restate_node.wire.pb import cluster_pb2
-from tests.roles.admin.admin_world import HandLiveness, MemoryStore, World, life
+from tests.roles.admin.admin_world import HandLiveness, World, life
+from tests.worlds import MemoryStore
 
 MEMORY = ProviderConfiguration(ProviderKind.IN_MEMORY)
 REPLICATED = ProviderConfiguration(ProviderKind.REPLICATED, ReplicationProperty.of_nodes(2))

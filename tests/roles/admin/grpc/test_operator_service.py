@@ -43,7 +43,8 @@ from restate_node.wire.partitions import (
 )
 from restate_node.wire.pb import cluster_pb2
 from restate_node.wire.pb import operator_pb2 as messages
-from tests.roles.admin.admin_world import MemoryStore, life, member, members
+from tests.roles.admin.admin_world import life, member, members
+from tests.worlds import MemoryStore
 
 ONE, TWO = ReplicationProperty.of_nodes(1), ReplicationProperty.of_nodes(2)
 THREE = members(member(1), member(2), member(3))

@@ -30,8 +30,8 @@ from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Controlled, ControlStatus
-from tests.roles.admin.admin_world import MemoryStore
 from tests.roles.admin.rest.described import check_exchange
+from tests.worlds import MemoryStore
 
 MANIFEST_TYPE = "application/vnd.restate.endpointmanifest.v4+json"
 NOW_MS = 1_795_416_147_571

@@ -10,11 +10,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from restate_node.runtime.services import FailureCause, HttpVersion
-from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.types.metadata_kv import VALUE_BYTES_MAX, VersionedValue
 from restate_node.wire.endpoint_manifest import ACCEPT
 from restate_node.wire.schema import decode_schema
 from tests.roles.admin.rest.rest_world import Bench, manifest, service
+from tests.worlds import simulated
 
 GREETER = service("Greeter", "SERVICE", {"name": "greet"})
 COUNTER = service(
@@ -225,22 +226,19 @@ async def test_deployment_that_cannot_be_reached(
     assert ("without --use-http1.1" in message) is (cause is FailureCause.PROTOCOL)
 
 
-def test_deployment_that_is_about_to_start() -> None:
+@simulated()
+async def test_deployment_that_is_about_to_start(loop: SimLoop) -> None:
     """Goal: discovery retries for two seconds. Method: connections are refused and closed at first;
     then always, on a virtual clock.
     """
-
-    async def main(loop: SimLoop) -> None:
-        bench = Bench()
-        bench.endpoints.manifests[URI] = manifest(GREETER)
-        bench.endpoints.losses = [FailureCause.REFUSED, FailureCause.CLOSED]
-        assert (await bench.post("/deployments", uri=URI)).status == 201
-        assert len(bench.endpoints.asked) == 3
-        started = loop.time()
-        (await bench.post("/deployments", uri="http://no-host/")).refused(500, "META0003")
-        assert 1.5 < loop.time() - started < 2.5
-
-    simulate(1, main)
+    bench = Bench()
+    bench.endpoints.manifests[URI] = manifest(GREETER)
+    bench.endpoints.losses = [FailureCause.REFUSED, FailureCause.CLOSED]
+    assert (await bench.post("/deployments", uri=URI)).status == 201
+    assert len(bench.endpoints.asked) == 3
+    started = loop.time()
+    (await bench.post("/deployments", uri="http://no-host/")).refused(500, "META0003")
+    assert 1.5 < loop.time() - started < 2.5
 
 
 @pytest.mark.parametrize(
@@ -251,25 +249,22 @@ def test_deployment_that_is_about_to_start() -> None:
         ({"arn": ARN}, [FailureCause.BUSY] * 8),
     ],
 )
-def test_proxies_and_functions_that_are_not_ready(
+@simulated()
+async def test_proxies_and_functions_that_are_not_ready(
     wanted: dict[str, Any], losses: list[FailureCause | int]
 ) -> None:
     """Goal: a deployment right after its rollout can be registered, and functions get longer.
     Method: answers that pass by themselves, on a virtual clock; then one that does not pass.
     """
-
-    async def main(_: SimLoop) -> None:
-        bench = Bench()
-        (place,) = wanted.values()
-        bench.endpoints.manifests[place] = manifest(GREETER)
-        bench.endpoints.losses = [*losses]
-        assert (await bench.post("/deployments", **wanted)).status == 201
-        assert len(bench.endpoints.asked) == len(losses) + 1
-        bench.endpoints.status = 503
-        reply = await bench.post("/deployments", **wanted, force=True)
-        assert "503" in reply.refused(500, "META0003")
-
-    simulate(1, main)
+    bench = Bench()
+    (place,) = wanted.values()
+    bench.endpoints.manifests[place] = manifest(GREETER)
+    bench.endpoints.losses = [*losses]
+    assert (await bench.post("/deployments", **wanted)).status == 201
+    assert len(bench.endpoints.asked) == len(losses) + 1
+    bench.endpoints.status = 503
+    reply = await bench.post("/deployments", **wanted, force=True)
+    assert "503" in reply.refused(500, "META0003")
 
 
 async def test_registering_again_says_what_differs(bench: Bench) -> None:

@@ -58,8 +58,9 @@ from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import encode_epoch_metadata
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
-from tests.roles.admin.admin_world import HandLiveness, MemoryStore, World, life, member
+from tests.roles.admin.admin_world import HandLiveness, World, life, member
 from tests.roles.admin.sql.sql_world import Portions, captured_rows, memory_of
+from tests.worlds import MemoryStore
 
 TWO = ReplicationProperty.of_nodes(2)
 

@@ -15,13 +15,14 @@ from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import rows_of, write_applied, write_format
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Failure, Outcome, Retention, Success, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
+from tests.worlds import simulated
 
 P = PartitionId(3)
 LARGE = b"x" * (INLINE_BYTES_MAX + 1)
@@ -49,32 +50,29 @@ def stored(store: PartitionStore, kind: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("written", [Format.FIRST, Format.SECOND])
-def test_the_state_is_the_same_wherever_results_lie(written: Format) -> None:
+@simulated()
+async def test_the_state_is_the_same_wherever_results_lie(loop: SimLoop, written: Format) -> None:
     """Goal: lists read no large result, all others read whole rows, and nodes of format 1 never
     meet another row. How: ended invocations in a store of each format.
     """
-
-    async def main(loop: SimLoop) -> None:
-        medium = SimMedium("node", loop.streams.stream("disk"))
-        disk = SimDisk(medium, loop.boot("node"))
-        store = await PartitionStore.open(disk, P)
-        raised = store.begin()
-        raised.put([write_applied(P, Lsn(1)), write_format(P, written)])
-        store.commit(raised)
-        records = [ended(outcome) for outcome in OUTCOMES]
-        write(store, *records)
-        for number, record in enumerate(records):
-            assert read_invocation(store, raw_id(number, number)) == record
-        whole = [write_invocation(raw_id(n, n), record) for n, record in enumerate(records)]
-        assert list(rows_of(store, INVOCATION)) == [(row.key, row.value) for row in whole]
-        await store.flush()
-        is_beside = written >= Format.SECOND
-        assert stored(store, RESULT) == ([LARGE] if is_beside else [])
-        assert (len(stored(store, INVOCATION)[0]) < INLINE_BYTES_MAX) == is_beside
-        listed = read_invocation(store.summaries, raw_id(0, 0))
-        assert listed == (ended(Success(b"")) if is_beside else records[0])
-        write(store, None, None, None)
-        await store.flush()
-        assert stored(store, RESULT) == stored(store, INVOCATION) == []
-
-    simulate(1, main)
+    medium = SimMedium("node", loop.streams.stream("disk"))
+    disk = SimDisk(medium, loop.boot("node"))
+    store = await PartitionStore.open(disk, P)
+    raised = store.begin()
+    raised.put([write_applied(P, Lsn(1)), write_format(P, written)])
+    store.commit(raised)
+    records = [ended(outcome) for outcome in OUTCOMES]
+    write(store, *records)
+    for number, record in enumerate(records):
+        assert read_invocation(store, raw_id(number, number)) == record
+    whole = [write_invocation(raw_id(n, n), record) for n, record in enumerate(records)]
+    assert list(rows_of(store, INVOCATION)) == [(row.key, row.value) for row in whole]
+    await store.flush()
+    is_beside = written >= Format.SECOND
+    assert stored(store, RESULT) == ([LARGE] if is_beside else [])
+    assert (len(stored(store, INVOCATION)[0]) < INLINE_BYTES_MAX) == is_beside
+    listed = read_invocation(store.summaries, raw_id(0, 0))
+    assert listed == (ended(Success(b"")) if is_beside else records[0])
+    write(store, None, None, None)
+    await store.flush()
+    assert stored(store, RESULT) == stored(store, INVOCATION) == []

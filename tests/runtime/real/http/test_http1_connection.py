@@ -12,8 +12,9 @@ from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.memory_budget import SMALL_BYTES
 from restate_node.runtime.real.http.http1_connection import Http1Clients, Http1ServerConnection
-from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.simulated.loop import SimLoop
 from tests.runtime.real.http.http_world import error_answer, request
+from tests.worlds import simulated
 
 KEEP_ALIVE_S = 100
 HEAD_TIMEOUT_S = 10
@@ -65,39 +66,35 @@ class Wire(asyncio.Transport):
         ([(0, b"GET "), (5, b"/0 HTTP/1.1\r\nhost: x\r\n\r\n")], 5 + KEEP_ALIVE_S),
     ],
 )
-def test_the_deadline_follows_the_requests(sent: list[tuple[int, bytes]], closed_s: int) -> None:
+@simulated()
+async def test_the_deadline_follows_the_requests(
+    loop: SimLoop, sent: list[tuple[int, bytes]], closed_s: int
+) -> None:
     """Goal: the one timer closes neither early nor late, and the task ends with its connection.
     Method: send bytes after pauses, and read the clock at the end.
     """
-
-    async def main(loop: SimLoop) -> None:
-        began_s, wire = loop.time(), Wire()
-        for pause_s, data in sent:
-            await asyncio.sleep(pause_s)
-            wire.connection.data_received(data)
-        await wire.closed.wait()
-        assert round(loop.time() - began_s) == closed_s
-        await asyncio.sleep(1)
-        assert not wire.clients.tasks
-
-    simulate(1, main)
+    began_s, wire = loop.time(), Wire()
+    for pause_s, data in sent:
+        await asyncio.sleep(pause_s)
+        wire.connection.data_received(data)
+    await wire.closed.wait()
+    assert round(loop.time() - began_s) == closed_s
+    await asyncio.sleep(1)
+    assert not wire.clients.tasks
 
 
-def test_one_task_serves_all_requests() -> None:
+@simulated()
+async def test_one_task_serves_all_requests(loop: SimLoop) -> None:
     """Goal: requests share a task, which does not delay a stop; only a small, complete body is in
     the scope. Method: a small, a large and an incomplete request.
     """
-
-    async def main(loop: SimLoop) -> None:
-        wire = Wire()
-        small, large = request("/0", b"12"), request("/0", b"1" * (SMALL_BYTES + 1))
-        for data in (small, large, small[:-1]):
-            wire.connection.data_received(data)
-            await asyncio.sleep(1)
-        [task] = wire.clients.tasks
-        assert wire.served == [(task, b"12"), (task, None), (task, None)]
-        began_s = loop.time()
-        await wire.clients.stop(grace_s=5)
-        assert loop.time() - began_s < 1 and task.done()
-
-    simulate(1, main)
+    wire = Wire()
+    small, large = request("/0", b"12"), request("/0", b"1" * (SMALL_BYTES + 1))
+    for data in (small, large, small[:-1]):
+        wire.connection.data_received(data)
+        await asyncio.sleep(1)
+    [task] = wire.clients.tasks
+    assert wire.served == [(task, b"12"), (task, None), (task, None)]
+    began_s = loop.time()
+    await wire.clients.stop(grace_s=5)
+    assert loop.time() - began_s < 1 and task.done()
