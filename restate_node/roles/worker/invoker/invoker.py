@@ -157,7 +157,7 @@ class Invoker:
             TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
         )
         self._runs[invocation], self._tasks[invocation] = run, (task, holder)
-        self._slots.shares.take(holder)
+        self._slots.take(holder)
         self._context.services.meters.counts[metrics.SLOTS_ACQUIRED] += 1
 
     def _ended(self, run: InvocationRun, task: asyncio.Task[None]) -> None:

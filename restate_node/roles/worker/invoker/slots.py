@@ -4,7 +4,9 @@ leads.
     running   a run holds a slot; services that wait for one take turns, and so do their invokers
     queued    the other runs; above the limit, leaders refuse new calls
 
-While the cluster is on hold, no run gets a slot.
+While the cluster is on hold, no run gets a slot. While many run, only a few more begin in each turn
+of the loop. Runs that begin together also end together, so a backlog would move in waves that fill
+all slots, and each other call would wait for several of them.
 
 Invariant: no invoker waits for a service that may take a slot.
 
@@ -13,12 +15,16 @@ Drives `protocol.invocation.slot_shares`.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.slot_shares import Holder, SlotShares
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
+
+PACED_ABOVE_RUNS: Final = 128
+STARTS_PER_TURN_MAX: Final = 8
 
 OnFree: TypeAlias = Callable[[str], None]
 """Starts a waiting run of that service, if there still is one."""
@@ -41,6 +47,7 @@ class Slots:
         self._queued_max = queued_max
         self._schema = schema
         self._turns: dict[str, dict[OnFree, None]] = {}
+        self._paced_starts = 0
 
     @property
     def are_queues_full(self) -> bool:
@@ -59,6 +66,14 @@ class Slots:
     def is_free_for(self, holder: Holder) -> bool:
         """Whether a new run may begin without overtaking others of its service."""
         return holder.service not in self._turns and self._may_take(holder)
+
+    def take(self, holder: Holder) -> None:
+        """Take a slot that is free for this holder."""
+        self.shares.take(holder)
+        if self.shares.taken > PACED_ABOVE_RUNS:
+            self._paced_starts += 1
+            if self._paced_starts == STARTS_PER_TURN_MAX:
+                asyncio.get_running_loop().call_soon(self._resume_starts)
 
     def wait(self, service: str, on_free: OnFree) -> None:
         """Call `on_free` once, after a `release`. A caller that waits already keeps its turn."""
@@ -83,10 +98,14 @@ class Slots:
                 self._turns[service] = waiting
             on_free(service)
 
+    def _resume_starts(self) -> None:
+        self._paced_starts = 0
+        self.release(())
+
     def _next_service(self) -> str | None:
         return next((name for name in self._turns if self._may_take(self.holder(name))), None)
 
     def _may_take(self, holder: Holder) -> bool:
-        if self.is_held.value:
+        if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:
             return False
         return self.shares.may_take(holder, is_only_service=self._schema.value.service_count <= 1)

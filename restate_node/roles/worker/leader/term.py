@@ -40,6 +40,8 @@ class Term:
         self.appender = appender
         self.epoch = epoch
         self.over = asyncio.Event()
+        self.last_written = Lsn(0)
+        """The last of the leader's own records that is in the log."""
         self._clock = clock
         self._limit = limit
         self._producer = producer
@@ -92,3 +94,5 @@ class Term:
     def _own_committed(self, result: Lsn | AppendFailed) -> None:
         if isinstance(result, AppendFailed):
             self.over.set()
+        else:
+            self.last_written = result

@@ -7,13 +7,16 @@
 
 All of it is created from the tables for each term, and dropped with the term. The next leader finds
 unfinished work in the tables; callers that still wait repeat their requests.
+
+Attempts can write much faster than records are applied, and each new call would wait behind all
+that they have written. So they pause while the replica is behind their reports.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import assert_never, cast
+from typing import Final, assert_never, cast
 
 from restate_node.protocol.partition.effects import (
     Accepted,
@@ -68,6 +71,9 @@ from restate_node.types.messages.invocations import (
 )
 from restate_node.types.partitions import KeyRange, Partition
 
+UNAPPLIED_RECORDS_MAX: Final = 64
+"""Only records that are in the log count, so a distant log server does not slow attempts down."""
+
 
 class LeaderWork:
     """The work of one term. Call `start` when this node begins to lead, and `stop` at the end."""
@@ -99,6 +105,7 @@ class LeaderWork:
             partition, store, term, context, self.invoker, self._backlogs, self._schedules
         )
         self._tasks: list[asyncio.Task[None]] = []
+        self._caught_up = asyncio.Event()
 
     def start(self) -> None:
         """Start the work that the tables contain."""
@@ -154,6 +161,8 @@ class LeaderWork:
                 self._react(cast("RareEffect", effect))
         self._timers.applied()
         self.requests.unknown.applied()
+        if not self._is_behind:
+            self._caught_up.set()
 
     def _react(self, effect: RareEffect) -> None:
         match effect:
@@ -196,10 +205,17 @@ class LeaderWork:
     @property
     def is_full(self) -> bool:
         """See `RunLog`."""
-        return self._term.appender.is_full
+        return self._term.appender.is_full or self._is_behind
+
+    @property
+    def _is_behind(self) -> bool:
+        return self._term.last_written - self._store.applied > UNAPPLIED_RECORDS_MAX
 
     async def room(self) -> None:
         """See `RunLog`."""
+        if self._is_behind:
+            self._caught_up.clear()
+            await self._caught_up.wait()
         await self._term.appender.room()
 
     def report(self, progress: wal.AttemptProgress, written: Callable[[], None]) -> None:

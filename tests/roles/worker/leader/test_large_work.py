@@ -1,0 +1,114 @@
+"""A large piece of work leaves room for other calls: its leader keeps only a little on its way."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
+from restate_node.roles.worker.leader.timers import ROWS_MAX
+from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.ports import StoreBusy
+from restate_node.runtime.watch import Watch
+from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.schema import HandlerDefaults, Schema
+from restate_node.types.ids import Version
+from tests.roles.worker.invocation_playground import Playground, ended, now_ms, submit
+from tests.roles.worker.worker_world import P0, World, run
+
+
+@contextmanager
+def nothing_is_applied() -> Iterator[None]:
+    def refuse(*_: object) -> None:
+        raise StoreBusy("compaction is behind")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(PartitionStore, "commit", refuse)
+        yield
+
+
+def test_an_attempt_waits_until_its_reports_are_applied() -> None:
+    """Goal: a new call finds few records before it. Method: a handler writes and never waits, while
+    the store takes nothing.
+    """
+    writes = 5 * UNAPPLIED_RECORDS_MAX
+
+    async def write(ctx: Conversation) -> bytes:
+        for number in range(writes):
+            ctx.set(f"key-{number}", b"1")
+            await asyncio.sleep(0.01)
+        return b"done"
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"Counter/write": write})
+        world.defaults = HandlerDefaults(inactivity_timeout_ms=60_000)
+        (worker,) = await world.add_workers(1)
+        await world.elect(worker)
+        call = play.call("Counter", "write", "a")
+        await submit(worker, call, wait=False)
+        with nothing_is_applied():
+            await asyncio.sleep(10)
+            unapplied = len(world.log.records) - worker.manager.stores()[P0].applied
+        assert UNAPPLIED_RECORDS_MAX < unapplied < 2 * UNAPPLIED_RECORDS_MAX
+        assert (await ended(worker, call.id)).outcome == Success(b"done")
+
+    run(main)
+
+
+def test_few_timers_are_on_their_way() -> None:
+    """Goal: a new call finds few records before it, and all timers fire. Method: many are due at
+    once, while the store takes nothing.
+    """
+
+    async def answer(_: Conversation) -> bytes:
+        return b"done"
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"A/answer": answer})
+        (worker,) = await world.add_workers(1)
+        await world.elect(worker)
+        due_ms = now_ms(world) + 60_000
+        calls = [replace(play.call("A", "answer"), start_at_ms=due_ms) for _ in range(200)]
+        for call in calls:
+            await submit(worker, call, wait=False)
+        with nothing_is_applied():
+            await asyncio.sleep(61)
+            unapplied = len(world.log.records) - worker.manager.stores()[P0].applied
+        assert ROWS_MAX <= unapplied < 100
+        for call in calls:
+            assert (await ended(worker, call.id)).outcome == Success(b"done")
+
+    run(main)
+
+
+async def test_a_backlog_begins_over_many_turns() -> None:
+    """Goal: a turn of the loop stays short, and another service does not wait for the backlog.
+    Method: count the runs that have begun after each turn.
+    """
+    slots, begun = Slots(24_000, 24_000, Watch(Schema(Version(0)))), Counter[str]()
+
+    def backlog_of(size: int) -> Callable[[str], None]:
+        def start(service: str) -> None:
+            slots.take(slots.holder(service))
+            begun[service] += 1
+            if begun[service] < size:
+                slots.wait(service, start)
+
+        return start
+
+    slots.wait("Many", backlog_of(1000))
+    slots.release(())
+    assert begun.total() == PACED_ABOVE_RUNS + STARTS_PER_TURN_MAX
+    slots.wait("Other", backlog_of(1))
+    await asyncio.sleep(0)
+    assert (begun["Other"], begun.total()) == (1, PACED_ABOVE_RUNS + 2 * STARTS_PER_TURN_MAX)
+    for _ in range(1000 // STARTS_PER_TURN_MAX):
+        await asyncio.sleep(0)
+    assert begun["Many"] == 1000
