@@ -4,6 +4,8 @@ Each figure is measured at two sizes. The exponent is that of cost ~ size: 0 is 
 
 An exponent of 0.05 is 12 % at ten times the size, and the speed of a shared machine varies by more.
 So the nodes of both sizes run side by side, and get their calls in short, alternating rounds.
+
+`--work` runs the cases of `benchmarks.growing`: one large piece of work, each size on a new node.
 """
 
 from __future__ import annotations
@@ -22,9 +24,6 @@ from statistics import fmean, median
 from time import perf_counter
 from typing import Final
 
-from rich.table import Table
-
-from benchmarks.appending.report import print_table
 from benchmarks.appending.world import WorldFailed
 from benchmarks.calling.grown_stores import (
     QUEUES,
@@ -37,9 +36,12 @@ from benchmarks.calling.grown_stores import (
 from benchmarks.calling.http_caller import Caller
 from benchmarks.calling.local_nodes import PARTITIONS, LocalNodes, local_nodes
 from benchmarks.calling.sleeping_service import OBJECT
+from benchmarks.common import markdown
 from benchmarks.common.host import host_facts
 from benchmarks.common.processes import processor_seconds
 from benchmarks.common.workplace import workplace
+from benchmarks.growing.bench import Cost, new_bench
+from benchmarks.growing.cases import WORK, Work
 from restate_node.runtime.real.loop import run
 
 CALL: Final = "processor time of a call"
@@ -48,6 +50,8 @@ CALLS_PER_CALLER: Final = 25
 WARM_UP_ROUNDS: Final = 4
 CALLS_S: Final = 30.0
 """Two intervals of flushes, so that periodic work counts."""
+ITEM: Final = "processor ms for each"
+MEMORY: Final = "memory, MB"
 QUERY_ROUNDS: Final = 21
 _NEWEST: Final = "FROM sys_invocation ORDER BY created_at DESC LIMIT 50"
 QUERIES: Final = {
@@ -59,7 +63,7 @@ QUERIES: Final = {
 }
 
 Costs = dict[str, tuple[float, float]]
-"""Milliseconds at both sizes, by the name of the figure."""
+"""The cost at both sizes, by the name of the figure. All but memory are milliseconds."""
 StartNode = Callable[[Path, int], AbstractAsyncContextManager[LocalNodes]]
 
 
@@ -75,6 +79,15 @@ class Figure:
     @property
     def exponent(self) -> float:
         return math.log(self.costs_ms[1] / self.costs_ms[0], self.sizes[1] / self.sizes[0])
+
+    def cells(self) -> dict[str, str]:
+        return {
+            "case": self.case,
+            "sizes": " → ".join(f"{size:,}" for size in self.sizes),
+            "figure": self.name,
+            "ms": " → ".join(map(markdown.figure, self.costs_ms)),
+            "exponent": f"{self.exponent:.2f}",
+        }
 
 
 # ---------------------------------------------------------------- cases
@@ -113,11 +126,27 @@ async def _grown_node(history: History, directory: Path, size: int) -> AsyncIter
         yield node
 
 
+async def _large_work(work: Work, directory: Path, sizes: tuple[int, int]) -> Costs:
+    found: list[Cost] = []
+    for size in sizes:
+        async with new_bench(directory / str(size)) as bench:
+            found.append(await work.measure(bench, size))
+    small, large = found
+    return {
+        ITEM: (small.item_ms, large.item_ms),
+        MEMORY: (small.memory_mb, large.memory_mb),
+        "other calls: p50 ms": (small.other_ms, large.other_ms),
+        "the longest, ms": (small.other_ms_max, large.other_ms_max),
+        "the same in processor ms": (small.other_processor_ms_max, large.other_processor_ms_max),
+    }
+
+
 CASES: Final[dict[str, Callable[[Path, tuple[int, int]], Awaitable[Costs]]]] = {
     "invocations": partial(_on_nodes, partial(_grown_node, completed_invocation), QUERIES),
     "state": partial(_on_nodes, partial(_grown_node, state_row), {}),
     "partitions": partial(_on_nodes, lambda home, size: local_nodes(home, 1, size), {}),
     "queues": _queues,
+    **{name: partial(_large_work, work) for name, work in WORK.items()},
 }
 
 
@@ -170,7 +199,7 @@ async def measure(cases: Sequence[str], items: int, directory: Path) -> list[Fig
     """Each case at both sizes, with new data."""
     figures: list[Figure] = []
     for case in cases:
-        sizes = (PARTITIONS, 10 * PARTITIONS) if case == "partitions" else (items // 100, items)
+        sizes = _sizes(case, items)
         print(f"{case}: {sizes[0]:,} and {sizes[1]:,}", file=sys.stderr)
         with workplace(case, directory / case, keep=False) as home:
             costs = await CASES[case](home, sizes)
@@ -178,17 +207,23 @@ async def measure(cases: Sequence[str], items: int, directory: Path) -> list[Fig
     return figures
 
 
-def as_table(figures: Sequence[Figure]) -> Table:
-    """One line per figure."""
-    table = Table(title="growth on one node", caption=" · ".join(host_facts().values()))
-    for name in ("case", "figure", "sizes", "ms", "exponent", "floor"):
-        table.add_column(name, justify="left" if name in ("case", "figure") else "right")
-    for figure in figures:
-        sizes = " → ".join(f"{size:,}" for size in figure.sizes)
-        costs = " → ".join(f"{cost:.3g}" for cost in figure.costs_ms)
-        floor = "< 50 ms" if figure.name in QUERIES else "exponent ≤ 0.05"
-        table.add_row(figure.case, figure.name, sizes, costs, f"{figure.exponent:.2f}", floor)
-    return table
+def _sizes(case: str, items: int) -> tuple[int, int]:
+    if case == "partitions":
+        return PARTITIONS, 10 * PARTITIONS
+    large = max(100, items // WORK[case].divisor) if case in WORK else items
+    return large // 100, large
+
+
+def as_markdown(figures: Sequence[Figure]) -> str:
+    """A row for each figure of what a node keeps, and one for each large piece of work."""
+    kept = [figure.cells() for figure in figures if figure.case not in WORK]
+    work: dict[str, dict[str, str]] = {}
+    for figure in (one for one in figures if one.case in WORK):
+        cells = figure.cells()
+        row = work.setdefault(figure.case, {"case": figure.case, "sizes": cells["sizes"]})
+        exponent = f" ({cells['exponent']})" if figure.name in (ITEM, MEMORY) else ""
+        row[figure.name] = cells["ms"] + exponent
+    return "\n\n".join(markdown.markdown_table(rows) for rows in (kept, [*work.values()]) if rows)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -198,15 +233,18 @@ def main(argv: Sequence[str] | None = None) -> int:
         description="Nodes are started on this machine and removed afterwards.",
     )
     add = parser.add_argument
-    add("--case", action="append", choices=CASES, help="only this one; repeatable")
+    choose = parser.add_mutually_exclusive_group().add_argument
+    choose("--case", action="append", choices=CASES, help="only this one; repeatable")
+    choose("--work", action="store_true", help="large pieces of work, instead of large stores")
     add("--items", type=int, default=1_000_000, help="the large size, 100 × the small (1000000)")
     add("--json", action="store_true", help="print JSON instead of a table")
     arguments = parser.parse_args(argv)
     if arguments.items < 100:
         parser.error("--items must be at least 100")
+    cases = arguments.case or [case for case in CASES if (case in WORK) == arguments.work]
     try:
         with workplace("growth", None, keep=False) as directory:
-            figures = run(measure(arguments.case or list(CASES), arguments.items, directory))
+            figures = run(measure(cases, arguments.items, directory))
     except WorldFailed as error:
         print(f"growth benchmark: {error}", file=sys.stderr)
         return 1
@@ -214,7 +252,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         found = [asdict(figure) | {"exponent": figure.exponent} for figure in figures]
         print(json.dumps({"host": host_facts(), "figures": found}, indent=2, ensure_ascii=False))
     else:
-        print_table(as_table(figures))
+        print(as_markdown(figures))
     return 0
 
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.calling.grown_stores import add_history, completed_invocation
-from benchmarks.growth import Figure
+from benchmarks.growing.cases import WORK
+from benchmarks.growth import ITEM, Figure, as_markdown
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.ids import PartitionId
@@ -30,6 +31,28 @@ async def test_a_filled_store_has_its_invocations_in_the_index(tmp_path: Path) -
 def test_the_exponent() -> None:
     """Goal: ten times the cost at a hundred times the size is a square root."""
     assert round(Figure("", "", (10, 1000), (2.0, 20.0)).exponent, 6) == 0.5
+
+
+def test_a_large_piece_of_work_has_one_row() -> None:
+    """Goal: the tables can be pasted, also with very large and very small figures."""
+    figures = [
+        Figure("queues", "head", (10, 1000), (0.015, 0.015)),
+        Figure("timers", ITEM, (1000, 100_000), (0.4, 0.4)),
+        Figure("timers", "longest", (1000, 100_000), (54.8, 10_300)),
+    ]
+    lines = as_markdown(figures).splitlines()
+    assert "| queues | 10 → 1,000 | head | 0.015 → 0.015 | 0.00 |" in lines
+    assert "| timers | 1,000 → 100,000 | 0.40 → 0.40 (0.00) | 54.8 → 10,300 |" in lines
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_a_small_run_of_each_piece_of_work() -> None:
+    """Goal: each case reaches its end. Method: the smallest sizes."""
+    command = [sys.executable, "-m", "benchmarks.growth", "--work", "--items", "100"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=900)
+    assert done.returncode == 0, done.stderr
+    assert [line.split()[1] for line in done.stdout.splitlines()[2:-2]] == list(WORK)
 
 
 @pytest.mark.slow

@@ -1,0 +1,1 @@
+"""The cases of `benchmarks.growth` in which one piece of work is large."""

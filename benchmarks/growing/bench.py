@@ -1,0 +1,151 @@
+"""One node that does a large piece of work, while a caller makes small calls beside it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from time import perf_counter
+from typing import Any, Final
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import psutil
+
+from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.http_caller import HOST, Caller
+from benchmarks.calling.local_nodes import LocalNodes, local_nodes
+from benchmarks.calling.sleeping_service import OBJECT
+from benchmarks.common import processes
+from benchmarks.common.measurement import MEGABYTE
+
+PARTITIONS: Final = 4
+PROBE_PAUSE_S: Final = 0.05
+COUNT_PAUSE_S: Final = 0.5
+TICK_S: Final = 0.01
+"""The unit in which the system counts processor time."""
+WITHIN_S: Final = 1800.0
+_JSON: Final = {"content-type": "application/json", "accept": "application/json"}
+
+
+@dataclass(frozen=True, slots=True)
+class Cost:
+    """What a piece of work has cost."""
+
+    item_ms: float
+    """The node's processor time for each item."""
+    memory_mb: float
+    """The most that the node has used meanwhile."""
+    other_ms: float
+    other_ms_max: float
+    """The median and the longest of the other calls."""
+    other_processor_ms_max: float
+    """The most that the node has worked during one of them. A busy machine does not change it."""
+
+
+class Bench:
+    """The node, and requests to it. All methods raise WorldFailed."""
+
+    def __init__(self, node: LocalNodes) -> None:
+        self.node = node
+        self._place = node.places[0]
+        self._process = psutil.Process(node.process_ids[0])
+
+    async def call(self, path: str, argument: object = None) -> Any:
+        """The answer of the ingress."""
+        return await _request(self._place.ingress_port, "POST", path, argument)
+
+    async def admin(self, method: str, path: str, body: object) -> Any:
+        """The answer of the admin API."""
+        return await _request(self._place.admin_port, method, path, body)
+
+    async def count(self, condition: str) -> int:
+        """The invocations that match."""
+        query = f"select count(*) as n from sys_invocation where {condition}"
+        return (await self.admin("POST", "/query", {"query": query}))["rows"][0]["n"]
+
+    async def until(self, count: int, condition: str, within_s: float = WITHIN_S) -> None:
+        """Wait until that many invocations match."""
+        due_s = perf_counter() + within_s
+        while (found := await self.count(condition)) != count:
+            if perf_counter() > due_s:
+                raise WorldFailed(
+                    f"{found:,} instead of {count:,} invocations have {condition} after "
+                    f"{within_s:.0f} s: use a quieter machine, or fewer --items"
+                )
+            await asyncio.sleep(COUNT_PAUSE_S)
+
+    async def hold_for(self, seconds: float) -> None:
+        """Let the timers of that time become due, without firing one."""
+        await self._ctl("hold")
+        await asyncio.sleep(seconds)
+
+    async def release(self) -> None:
+        await self._ctl("release")
+
+    async def measure(self, items: int, work: Awaitable[object], *, is_held: bool = False) -> Cost:
+        """The processor time includes the other calls, about 3 % of a core."""
+        others_s, worked_s, memory = list[float](), [TICK_S], list[int]()
+        before_s = self._processor_s()
+        working = asyncio.ensure_future(work)
+        if is_held:
+            await self.call(
+                f"/{OBJECT}/held/nap"
+            )  # It waits for the release, so it does not count.
+        with closing(Caller(self._place.ingress_port)) as caller:
+            while not others_s or not working.done():
+                began_s, used_s = perf_counter(), self._processor_s()
+                status, _ = await caller.post(f"/{OBJECT}/{len(others_s)}/nap")
+                if status != 200:
+                    raise WorldFailed(f"another call got the status {status}")
+                others_s.append(perf_counter() - began_s)
+                worked_s.append(self._processor_s() - used_s)
+                memory.append(self._process.memory_info().rss)
+                await asyncio.wait([working], timeout=PROBE_PAUSE_S)
+        await working
+        item_ms = max(TICK_S, self._processor_s() - before_s) * 1000 / items
+        others_ms = [seconds * 1000 for seconds in (median(others_s), max(others_s), max(worked_s))]
+        return Cost(item_ms, max(memory) / MEGABYTE, *others_ms)
+
+    async def _ctl(self, command: str) -> None:
+        if not await self.node.ctl(command):
+            raise WorldFailed(f"restatectl {command} failed")
+
+    def _processor_s(self) -> float:
+        return sum(self._process.cpu_times()[:2])
+
+
+@asynccontextmanager
+async def new_bench(directory: Path) -> AsyncIterator[Bench]:
+    """A new node with both services."""
+    (port,) = processes.free_ports(1)
+    async with local_nodes(directory, 1, PARTITIONS) as node:
+        arguments = ["-m", "benchmarks.growing.service", str(port)]
+        service = processes.start(arguments, directory / "service.log")
+        try:
+            await node.register(f"http://{HOST}:{port}/", use_http_11=False)
+            bench = Bench(node)
+            await bench.call("/Grow/fan_out", 100)
+            await bench.count("true")
+            yield bench
+        finally:
+            await asyncio.to_thread(processes.stop, [service])
+
+
+async def _request(port: int, method: str, path: str, body: object) -> Any:
+    data, headers = (None, {}) if body is None else (json.dumps(body).encode(), _JSON)
+
+    def send() -> Any:
+        request = Request(f"http://{HOST}:{port}{path}", data, headers, method=method)
+        try:
+            with urlopen(request, timeout=WITHIN_S) as answer:
+                return json.loads(answer.read() or "null")
+        except HTTPError as error:
+            with error:
+                raise WorldFailed(f"{path} answered {error.code}: {error.read()[:200]}") from None
+
+    return await asyncio.to_thread(send)
