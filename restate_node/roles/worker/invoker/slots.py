@@ -23,7 +23,7 @@ from restate_node.protocol.invocation.slot_shares import Holder, SlotShares
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
 
-PACED_ABOVE_RUNS: Final = 128
+PACED_ABOVE_RUNS: Final = 256
 STARTS_PER_TURN_MAX: Final = 8
 
 OnFree: TypeAlias = Callable[[str], None]
