@@ -16,7 +16,7 @@ from typing import Final
 from benchmarks.appending.world import WorldFailed
 from benchmarks.common.workplace import workplace
 
-USER_FOR_ROOT: Final = "nobody"
+USER_FOR_ROOT: Final = "daemon"
 """PostgreSQL refuses to run as root."""
 
 
