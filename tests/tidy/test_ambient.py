@@ -25,6 +25,7 @@ TASK_EXCEPTIONS = {
     "restate_node/node/disk_monitor.py": "a probe, which the function that times it ends",
     "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
+    "restate_node/testing/threads.py": "a job of anyio, for which its caller waits",
     "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",
     "restate_node/embedding/kept_link.py": "in an application: its tasks end with the link",
 }
