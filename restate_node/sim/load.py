@@ -49,6 +49,8 @@ class Load:
     """The seed for rules and for calls in scopes. None: the run has neither."""
     has_large_values: bool = False
     """Nearly all values of handlers count as large, and are deleted soon without holders."""
+    has_failures: bool = False
+    """Workflows fail, a hook learns of it, and operators continue them under new keys."""
     slots_max: int | None = None
     """A node runs only this many invocations at a time, so that a backlog builds up."""
     has_moves: bool = False
@@ -77,6 +79,7 @@ class Load:
 
 
 LOAD_PROBABILITY: Final = 0.6
+FAILURES_PROBABILITY: Final = 0.3
 LIMITS_PROBABILITY: Final = 0.35
 FEW_SLOTS_PROBABILITY: Final = 0.15
 MOVES_PROBABILITY: Final = 0.3
@@ -106,6 +109,13 @@ def with_limits(load: Load | None, rng: Random) -> Load | None:
     if load is None or rng.random() >= LIMITS_PROBABILITY:
         return load
     return replace(load, limits_seed=rng.getrandbits(32))
+
+
+def with_failures(load: Load | None, rng: Random) -> Load | None:
+    """In some runs with invocations, workflows fail."""
+    if load is None or rng.random() >= FAILURES_PROBABILITY:
+        return load
+    return replace(load, has_failures=True)
 
 
 def with_few_slots(load: Load | None, rng: Random) -> Load | None:

@@ -51,7 +51,13 @@ from restate_node.sim.history.events import (
 from restate_node.sim.history.invocations import InvocationAnswered
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
-from restate_node.sim.load import choose_load, with_few_slots, with_limits, with_moves
+from restate_node.sim.load import (
+    choose_load,
+    with_failures,
+    with_few_slots,
+    with_limits,
+    with_moves,
+)
 from restate_node.sim.members import with_members
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.operating.console import Console
@@ -75,6 +81,7 @@ from restate_node.sim.settling import Settling
 from restate_node.sim.workloads import (
     beside_cut,
     beside_failing_disk,
+    failing,
     ingestion,
     invocations,
     moving,
@@ -164,6 +171,7 @@ class SimulatedRun:
         self.ambush = Ambush(
             self.world, self.recorder, loop.streams.stream("ambush"), self.world.later
         )
+        failing.Shop(self.recorder, loop.streams.stream("orders")).serve(self.world.services)
         rng = loop.streams.stream("operator")
         self.operator = Operator(self.world, rng, self.found, self.scenario.losses)
         self.eyes = Console(self.world, loop.streams.stream("survey"), self.found)
@@ -464,6 +472,7 @@ def _scenario(streams: Streams) -> Scenario:
         scenario = replace(scenario, has_ingestion=True)
     load = with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
     load = with_moves(load, streams.stream("moves"))
+    load = with_failures(load, streams.stream("failures"))
     return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 
 

@@ -14,6 +14,7 @@ from restate_node.sim.mutant import Mutant
 from restate_node.sim.mutants import (
     control,
     disks,
+    failures,
     forming,
     hosts,
     ingestion,
@@ -31,6 +32,7 @@ from restate_node.sim.mutants import (
 _MODULES: Final = (
     control,
     disks,
+    failures,
     forming,
     hosts,
     ingestion,

@@ -6,6 +6,7 @@ from typing import Final
 
 from restate_node.sim.workloads import (
     chain_watch,
+    failing,
     limits,
     log_appends,
     log_reads,
@@ -34,6 +35,7 @@ CLIENTS: Final[tuple[Client, ...]] = (
 
 INVOKING: Final[tuple[Client, ...]] = (
     registration.run,
+    failing.run,
     meddling.run,
     limits.run,
     register_patches.run,

@@ -13,6 +13,7 @@ from restate_node.sim.history.invocations import JOURNAL_KEPT_SECONDS
 from restate_node.sim.load import Load
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
+from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.schema import (
     Deployment,
     Handler,
@@ -37,6 +38,8 @@ ADDRESSES: Final = (OBJECTS, PROGRAMS)
 RELEASES: Final = {id_text(IdKind.DEPLOYMENT, n): f"http://release-{n}:9080" for n in (1, 2, 3)}
 """The versions of the service in `moving`."""
 RETRY_SECONDS: Final = 0.5
+ORDERS, ORDERS_DEPLOYMENT = "http://orders:9080", "dp_orders"
+"""The services in `failing`."""
 
 EXCLUSIVE, SHARED = TargetKind.OBJECT_EXCLUSIVE, TargetKind.OBJECT_SHARED
 PLAIN, RUN, BESIDE = TargetKind.SERVICE, TargetKind.WORKFLOW_RUN, TargetKind.WORKFLOW_SHARED
@@ -50,6 +53,7 @@ _PROGRAMS: Final = {
     "Resolver": {"resolve": PLAIN, "signal": PLAIN},
     "Signup": {"run": RUN, "confirm": BESIDE},
 }
+_ORDERS: Final = {"Order": {"run": RUN}, "Alerts": {"failed": EXCLUSIVE}}
 _RETRY: Final = RetryOverrides(
     initial_interval_ms=50,
     exponentiation_factor=2.0,
@@ -76,7 +80,17 @@ def schema(load: Load) -> Schema:
     if load.has_moves:
         release = {"Release": {"run": PLAIN}}
         deployments += [deployment_of(*at, programs, release, overrides) for at in RELEASES.items()]
+    if load.has_failures:
+        deployments.append(_orders())
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
+
+
+def _orders() -> Deployment:
+    """Both services name the hook, and keep their journals long enough for a restart."""
+    overrides = replace(_OVERRIDES, journal_retention_ms=int(JOURNAL_KEPT_SECONDS * 1000))
+    plain, hook = deployment_of(ORDERS_DEPLOYMENT, ORDERS, 7, _ORDERS, overrides), "Alerts/failed"
+    hooked = {n: replace(one, metadata={ON_FAILURE: hook}) for n, one in plain.services.items()}
+    return replace(plain, services=hooked)
 
 
 def deployment_of(

@@ -73,6 +73,10 @@ class Cancelled(Exception):
     """The invocation received the cancel signal."""
 
 
+class Fails(Exception):
+    """The handler ends with a terminal error. The arguments are its code and message."""
+
+
 class Stumbles(RuntimeError):
     """The attempt fails because of the handler, not the server. With `pauses` the handler asks to
     be paused for an operator (only version 7).
@@ -375,7 +379,7 @@ class Conversation:
         """Read a state entry. All attempts get the value of the first read."""
         is_known = self._has_all_state or name in self.state or name in self._absent
         if self._is_lazy(MessageType.GET_LAZY_STATE_COMMAND, is_known=is_known):
-            return await self._fetch(name)
+            return await self.fetch(name)
         message = pb.GetEagerStateCommandMessage(key=name.encode())
         value = self.state.get(name)
         if value is None:
@@ -385,6 +389,16 @@ class Conversation:
         written = self.command(MessageType.GET_EAGER_STATE_COMMAND, message)
         kept = pb.GetEagerStateCommandMessage.FromString(written)
         return kept.value.content if kept.HasField("value") else None
+
+    async def fetch(self, name: str) -> bytes | None:
+        """Ask the server for a state entry, even if the attempt knows it."""
+        message = pb.GetLazyStateCommandMessage(key=name.encode())
+        outcome = await self._ask(MessageType.GET_LAZY_STATE_COMMAND, message)
+        if not isinstance(outcome, Success):
+            self._absent.add(name)
+            return None
+        self.state[name] = outcome.value
+        return outcome.value
 
     async def keys(self) -> list[str]:
         """Read the names of all state entries. All attempts get the result of the first read."""
@@ -410,9 +424,8 @@ class Conversation:
         self.command(MessageType.OUTPUT_COMMAND, message)
         self._call.send(encode_frame(MessageType.END, b""))
 
-    def end_cancelled(self) -> None:
-        """End as cancelled. The replayed commands stay, wherever the signal is in the journal."""
-        message = pb.OutputCommandMessage(failure=pb.Failure(code=409, message="cancelled"))
+    def end_failed(self, code: int, text: str) -> None:
+        message = pb.OutputCommandMessage(failure=pb.Failure(code=code, message=text))
         self.command(MessageType.OUTPUT_COMMAND, message)
         self._call.send(encode_frame(MessageType.END, b""))
 
@@ -496,15 +509,6 @@ class Conversation:
         """
         return self._replay[0].kind == kind if self._replay else not is_known
 
-    async def _fetch(self, name: str) -> bytes | None:
-        message = pb.GetLazyStateCommandMessage(key=name.encode())
-        outcome = await self._ask(MessageType.GET_LAZY_STATE_COMMAND, message)
-        if not isinstance(outcome, Success):
-            self._absent.add(name)
-            return None
-        self.state[name] = outcome.value
-        return outcome.value
-
     def _take(self, entry: Entry) -> None:
         """Process an acknowledgement or notification."""
         if is_notification(entry.kind):
@@ -570,8 +574,10 @@ def served(handlers: dict[str, Handler], on_broken: OnBroken | None = None) -> S
             await conversation.begin()
             try:
                 conversation.end(await handler(conversation))
-            except Cancelled:
-                conversation.end_cancelled()
+            except Cancelled:  # The replayed commands stay, wherever the signal is in the journal.
+                conversation.end_failed(409, "cancelled")
+            except Fails as failure:
+                conversation.end_failed(*failure.args)
         except Suspends as waits:
             conversation.suspend(waits.awaited)
         except Broken as broken:

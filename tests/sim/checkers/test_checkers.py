@@ -36,6 +36,7 @@ from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Re
 from tests.sim.checkers import (
     cluster_histories,
     disk_histories,
+    failure_histories,
     flow_histories,
     ingestion_histories,
     invocation_histories,
@@ -247,6 +248,8 @@ GOOD |= move_histories.GOOD
 BAD |= move_histories.BAD
 GOOD |= link_histories.GOOD
 BAD |= link_histories.BAD
+GOOD |= failure_histories.GOOD
+BAD |= failure_histories.BAD
 GOOD |= disk_histories.GOOD
 BAD |= disk_histories.BAD
 GOOD |= flow_histories.GOOD | ingestion_histories.GOOD
