@@ -23,6 +23,7 @@ NODES_PER_ZONE: Final = 3
 PARTITIONS: Final = 18
 SHARE_OFF_BY_MAX: Final = 4
 """Each writer spreads only its own logs, and a leader that moves takes its log with it."""
+REPETITIONS_MAX: Final = 3
 OPTIONS: Final = (
     'cluster-name = "zones"',
     "auto-provision = false",
@@ -61,7 +62,7 @@ def test_a_zone_is_lost_and_replaced(cluster: Cluster) -> None:
     assert f"zone {ZONES[0]} is down" in cluster.restatectl("status").stdout
 
     _start_all(cluster, [cluster.add_node(ZONES[0]) for _ in lost])
-    cluster.command(*shlex.split(remedy["command"])[1:])
+    _follow(cluster, remedy["command"])
     cluster.wait_until_redundant()
     _check_spread(cluster, ZONES[0])
 
@@ -84,6 +85,13 @@ def _start_all(cluster: Cluster, nodes: list[Node]) -> None:
         cluster.start(node)
     for node in nodes:
         cluster.wait_until_up(node)
+
+
+def _follow(cluster: Cluster, command: str) -> None:
+    """On a saturated machine the retirement gives up, and asks the operator to repeat it."""
+    arguments = shlex.split(command)[1:]
+    if all(cluster.restatectl(*arguments).returncode for _ in range(REPETITIONS_MAX)):
+        cluster.command(*arguments)
 
 
 def _finding_about(cluster: Cluster, zone: str) -> Any:
