@@ -86,6 +86,7 @@ def some_options(rng: Random) -> NodeOptions:
         metadata_server=replace(raft, raft_election_ticks=raft.raft_heartbeat_ticks + 1),
         worker=replace(worker, snapshots=replace(worker.snapshots, destination="s3://b/ü")),
         backup=replace(options.backup, destination="az://b/ü"),
+        default_on_failure="Alerts/failed",
         restore_from="gs://b/#",
         restore_to_time="2026-12-24T18:00:00Z",
         tls=replace(options.tls, cert_file="ü.pem", key_file="#.key", ca_files=("a b.pem",)),
