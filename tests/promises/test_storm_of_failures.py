@@ -79,7 +79,7 @@ def restart_all(node: NodeProcess) -> Any:
 def leader_beside(entry: NodeProcess, nodes: list[NodeProcess]) -> NodeProcess | None:
     """Another node that leads a partition."""
     others = [node for node in nodes if node is not entry]
-    led = (node for node in others if LEADS.search(http(f"{node.address}/metrics")[1].decode()))
+    led = (node for node in others if LEADS.search(http(f"{node.address}metrics")[1].decode()))
     return next(led, None)
 
 
@@ -94,7 +94,9 @@ def test_one_message_and_one_command(tmp_path: Path, count: int) -> None:
     with recipe(tmp_path) as address, shop.cluster(tmp_path, 3, partitions=6) as nodes:
         entry = nodes[0]
         shop.register(entry, address)
-        victim = eventually(lambda: leader_beside(entry, nodes), WITHIN_S, "leaders spread", nodes)
+        victim = eventually(
+            lambda: leader_beside(entry, nodes), shop.WITHIN_S, "leaders spread", nodes
+        )
         failed = set[str]()
         with ThreadPoolExecutor(CLIENTS) as clients:
             for invocation in clients.map(lambda number: send(entry, number), range(count)):
