@@ -20,6 +20,7 @@ from typing import Any, Final
 from restate_node.embedding.directory import prepare_home
 from restate_node.embedding.errors import EmbeddingError
 from restate_node.embedding.node_log import logger, relay_log
+from restate_node.embedding.quiet_checks import quiet_if_check
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.real.link.connection import LinkConnection
@@ -180,6 +181,7 @@ class KeptLink:
         return LinkConnection(lambda _, stream: self._spawn(self._run(stream)))
 
     async def _run(self, stream: LinkStream) -> None:
+        quiet_if_check(stream.head[2])
         try:
             await answer_with(self._application, request_scope(*stream.head), stream)
         except Exception:

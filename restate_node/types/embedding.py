@@ -39,6 +39,8 @@ IDLE: Final = "link:idle"
 LOG: Final = "link:log"
 """The answer has no end: the node's log, as lines of JSON. Other paths are those of the ingress."""
 
+CHECK_HEADER: Final = "x-restate-replay-check"
+"""That of `execution.replays`, whose imports an application must not load."""
 TICKET_HEADER: Final = "x-restate-ticket"
 """Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
 TICKET_BYTES: Final = 26

@@ -86,6 +86,7 @@ async def test_misfits_are_paused_until_the_change_is_undone(
         await node.client.workflow_call(code.decide, "1", None)
         assert await node.request("GET", f"/restate/invocation/{order}/attach") == "yes"
     assert code.steps == []
+    assert "Traceback" not in caplog.text
 
 
 async def test_a_check_that_its_process_leaves_is_repeated(
