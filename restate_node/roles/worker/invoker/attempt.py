@@ -277,6 +277,8 @@ class Attempt:
             return None
         if self._memory.size_bytes:
             await asyncio.sleep(0)
+        if self._run.is_ahead:
+            await self._run.all_stored()
         if self._context.log.is_full:
             await self._context.log.room()
         return self._take(events)

@@ -100,6 +100,15 @@ class Run(Protocol):
         """
         ...
 
+    @property
+    def is_ahead(self) -> bool:
+        """Whether so many reports are not stored yet that the next has to wait for `all_stored`."""
+        ...
+
+    async def all_stored(self) -> None:
+        """Wait until all reports are in the journal. Cancellation-safe."""
+        ...
+
     def report(self, progress: AttemptProgress) -> None:
         """Write it; reports keep their order. Raises RecordTooLarge."""
         ...

@@ -68,6 +68,8 @@ logger = structlog.get_logger(__name__)
 
 HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
+UNSTORED_REPORTS_MAX: Final = 32
+"""Bounds what one attempt adds to the log while a sync is slow. Other calls wait behind it."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
 _MAY_FAIL: Final = (Completed, Failed, Paused)
@@ -98,7 +100,7 @@ class InvocationRun:
         """Written and not stored yet."""
         self._stored: asyncio.Event | None = None
         self._go_on: asyncio.Event | None = None
-        """Only a run that waits for a retry needs these two."""
+        """Only a run that waits needs these two."""
         self.attempt: Attempt | None = None
         self._failures: Failures | None = None
         self.last_failure: AttemptFailure | None = None
@@ -138,6 +140,17 @@ class InvocationRun:
                 self._context.services.failing.forget(self.invocation)
 
     # ------------------------------------------------------------ what the log says
+
+    @property
+    def is_ahead(self) -> bool:
+        """See `Run`."""
+        return self._reports >= UNSTORED_REPORTS_MAX
+
+    async def all_stored(self) -> None:
+        """See `Run`."""
+        while self._reports:
+            self._stored = asyncio.Event()
+            await self._stored.wait()
 
     def report(self, progress: AttemptProgress) -> None:
         """Write a report of an attempt."""
@@ -325,9 +338,7 @@ class InvocationRun:
                 await self._go_on.wait()
         except TimeoutError:
             pass
-        while self._reports:
-            self._stored = asyncio.Event()
-            await self._stored.wait()
+        await self.all_stored()
 
 
 def _shown(step: NextStep) -> str:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
+from restate_node.roles.worker.invoker.run import UNSTORED_REPORTS_MAX
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
 from restate_node.roles.worker.leader.timers import ROWS_MAX
 from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
@@ -34,11 +35,14 @@ def nothing_is_applied() -> Iterator[None]:
         yield
 
 
-def test_an_attempt_waits_until_its_reports_are_applied() -> None:
-    """Goal: a new call finds few records before it. Method: a handler writes and never waits, while
+@pytest.mark.parametrize(
+    ("handlers", "limit"), [(1, UNSTORED_REPORTS_MAX), (10, UNAPPLIED_RECORDS_MAX)]
+)
+def test_attempts_wait_until_their_reports_are_applied(handlers: int, limit: int) -> None:
+    """Goal: a new call finds few records before it. Method: handlers write and never wait, while
     the store takes nothing.
     """
-    writes = 5 * UNAPPLIED_RECORDS_MAX
+    writes = 2 * UNAPPLIED_RECORDS_MAX
 
     async def write(ctx: Conversation) -> bytes:
         for number in range(writes):
@@ -51,13 +55,15 @@ def test_an_attempt_waits_until_its_reports_are_applied() -> None:
         world.defaults = HandlerDefaults(inactivity_timeout_ms=60_000)
         (worker,) = await world.add_workers(1)
         await world.elect(worker)
-        call = play.call("Counter", "write", "a")
-        await submit(worker, call, wait=False)
+        calls = [play.call("Counter", "write", str(key)) for key in range(handlers)]
+        for call in calls:
+            await submit(worker, call, wait=False)
         with nothing_is_applied():
             await asyncio.sleep(10)
             unapplied = len(world.log.records) - worker.manager.stores()[P0].applied
-        assert UNAPPLIED_RECORDS_MAX < unapplied < 2 * UNAPPLIED_RECORDS_MAX
-        assert (await ended(worker, call.id)).outcome == Success(b"done")
+        assert limit <= unapplied < 2 * limit
+        for call in calls:
+            assert (await ended(worker, call.id)).outcome == Success(b"done")
 
     run(main)
 
