@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
+from operator import attrgetter
 from types import ModuleType
 from typing import Any, Final, cast
 
@@ -291,11 +292,13 @@ RENAMED: Final = {
     "fabric.directory": "Directory.is_member_address=is_node_address",
     "ingest.series": "Verdict=Relation",
     "node.boot": "become_member=enter_cluster",
-    "node.local_cluster": "Member=LocalNode members=local_nodes",
+    "node.local_cluster": "Member=LocalNode members=local_nodes Child.member=node",
     "node.marker": "MarkerOfMember=MarkerOfNode",
     "protocol.diagnosis.redundancy": "members_without_vote=voters_without_vote",
+    "protocol.diagnosis.situation": "Situation.members=nodes",
     "protocol.gossip.detector": "FailureDetector.members_changed=nodes_changed",
     "protocol.gossip.peer": "PeerRecord.member_changed=node_changed",
+    "protocol.log.quorum": "NodesetChecker.members=effective",
     "protocol.partition.invocation_groups": (
         "Member=Indexed member_keys=index_keys members=in_order Group.with_member=with_invocation "
         "Group.without_member=without_invocation"
@@ -306,7 +309,8 @@ RENAMED: Final = {
         "RaftLog.members=voters RaftLog.members_at=voters_at RaftLog.members_index=voters_index"
     ),
     "protocol.raft.ready": (
-        "AddMember=AddVoter MembershipChange=VoterChange RemoveMember=RemoveVoter"
+        "AddMember=AddVoter MembershipChange=VoterChange RemoveMember=RemoveVoter "
+        "RaftStatus.members=voters"
     ),
     "protocol.raft.recovery": (
         "members_after=voters_after stored_members=stored_voters GroupRecovery.members=voters"
@@ -339,8 +343,7 @@ RENAMED: Final = {
     ),
     "types.raft": (
         "Members=Voters decode_members=decode_voters encode_members=encode_voters "
-        "Voters.with_member=with_voter Voters.without_member=without_voter "
-        "SnapshotMeta.members=voters"
+        "Voters.with_member=with_voter Voters.without_member=without_voter"
     ),
 }
 """For each module, `former=current` or `Class.former=current`."""
@@ -395,7 +398,7 @@ class _WithFormerNames:
             former, current = pair.split("=")
             within, _, former = former.rpartition(".")
             owner = getattr(module, within) if within else module
-            setattr(owner, former, getattr(owner, current))
+            setattr(owner, former, getattr(owner, current, property(attrgetter(current))))
 
 
 def _moved_name(former: str, name: str) -> Any:

@@ -4,7 +4,7 @@
     process 2                          ├─▶ log server ─▶ disk
     process 3                          └─▶ log server ─▶ disk
 
-Who the members are and where the log stands is written down here instead of in a metadata store.
+The nodes and the chain of the log are constants here, instead of objects in a metadata store.
 The difference between this and a real cluster is what the rest of a node costs.
 """
 

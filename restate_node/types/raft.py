@@ -102,7 +102,8 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, tag="meta"):
 
     index: Index = Index(0)
     term: Term = Term(0)
-    voters: Voters = Voters()
+    members: Voters = Voters()
+    """A released argument, so it keeps Raft's word."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):

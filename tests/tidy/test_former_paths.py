@@ -71,6 +71,9 @@ def test_a_renamed_thing_keeps_its_former_name() -> None:
     modules = {path: import_module(PACKAGE + path) for path in RENAMED}
     raft, nodes = modules["types.raft"], modules["types.nodes"].NodesConfiguration
     assert raft.Members is raft.Voters and nodes.members is nodes.all_nodes
+    situation = object.__new__(modules["protocol.diagnosis.situation"].Situation)
+    situation.nodes = {}
+    assert situation.members is situation.nodes
 
 
 def test_a_log_filter_may_name_a_former_path() -> None:

@@ -77,7 +77,7 @@ def test_no_dialect() -> None:
     """Goal: the usual words: fix, usually, mistake, appears. How: search for their rare twins. One
     released log event keeps its word.
     """
-    assert [at for at in occurrences(DIALECT) if "benchmarks" not in at] == []
+    assert occurrences(DIALECT) == []
 
 
 def test_no_class_name_has_more_than_three_meanings() -> None:

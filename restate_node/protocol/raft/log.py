@@ -72,7 +72,7 @@ class RaftLog:
         self.applied = self.handed_out = self.committed = self.stable = meta.index
         self._entries.clear()
         self._voter_indexes = [meta.index]
-        self._voter_values = [meta.voters]
+        self._voter_values = [meta.members]
 
     # -- reading
 

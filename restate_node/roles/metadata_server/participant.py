@@ -490,7 +490,7 @@ class Participant:
         voters = Voters(Version(1), {found: mark.created_at_millis})
         entry = Entry(Index(1), Term(1), EntryKind.NORMAL, encode_command(command))
         hard_state = HardState(Term(1), found, Index(1))
-        snapshot = Snapshot(SnapshotMeta(voters=voters))
+        snapshot = Snapshot(SnapshotMeta(members=voters))
         await self._generations.record(DIRECTORY, 1)
         await self._storage.found(mark, snapshot, hard_state, entry)
         self._mark = mark

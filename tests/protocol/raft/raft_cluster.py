@@ -81,7 +81,7 @@ class Replica:
         self.node = PlainNodeId(node)
         self.options = options
         self.rng = random.Random(seed * 1000 + node)
-        self.disk = Disk(snapshot=Snapshot(SnapshotMeta(voters=voters)))
+        self.disk = Disk(snapshot=Snapshot(SnapshotMeta(members=voters)))
         self.core: RaftCore | None = None
         self.has_commands = True
         self.taken: Ready | None = None

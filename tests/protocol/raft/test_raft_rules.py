@@ -57,7 +57,7 @@ def replica(
 ) -> RaftCore:
     """A replica of term 5 that restarts with entries of these terms."""
     hard_state = HardState(Term(5), voted_for, Index(commit))
-    snapshot = Snapshot(SnapshotMeta(voters=voters))
+    snapshot = Snapshot(SnapshotMeta(members=voters))
     restored = RestoredState(hard_state, snapshot, entries(*terms))
     return RaftCore(ME, storage_id, options or RaftOptions(), random.Random(1), restored)
 
@@ -283,7 +283,7 @@ def test_unsent_replies_are_bounded() -> None:
     """Goal: a disk that hangs for days does not fill the memory. Method: heartbeats, and a driver
     that takes no `Ready`.
     """
-    restored = RestoredState(snapshot=Snapshot(SnapshotMeta(voters=THREE)))
+    restored = RestoredState(snapshot=Snapshot(SnapshotMeta(members=THREE)))
     core = RaftCore(ME, 100, RaftOptions(outbox_messages_max=3), random.Random(1), restored)
     for _ in range(10):
         core.receive(Heartbeat(PEER, ME, Term(1), Index(0), 0))
