@@ -121,6 +121,8 @@ class RunOptions:
     """None: a cluster of three, and the scenario of the seed."""
     budget: Budget = field(default_factory=Budget)
     steps_max: int = 20_000_000
+    order: int = 0
+    """Varies the run, and keeps the scenario and the planned faults of the seed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -498,7 +500,7 @@ def known_mutants() -> Mapping[str, Mutant]:
 def run_seed(options: RunOptions, sink: Sink | None = None) -> Report:
     """A whole run."""
     bug = () if options.mutant is None else known_mutants()[options.mutant].substitutions
-    limits = LoopOptions(steps_max=options.steps_max)
+    limits = LoopOptions(steps_max=options.steps_max, order=options.order)
     run = run_to_end(lambda loop: SimulatedRun(loop, options, sink), options.seed, bug, limits)
     return _report(options, run)
 

@@ -75,6 +75,8 @@ class LoopOptions:
     """An executor job takes up to this long."""
     collect_steps: int = 200_000
     """Steps between two collections of cyclic garbage."""
+    order: int = 0
+    """Another number gives the same seed another order of the callbacks that are ready together."""
 
 
 class SimHandle(asyncio.Handle):
@@ -162,7 +164,7 @@ class SimLoop(NoMachine):
         self.streams = Streams(seed)
         self.log = Trace(sink=sink)
         self.steps = 0
-        self._order = self.streams.stream("loop/order")
+        self._order = self.streams.stream(f"loop/order{self.options.order or ''}")
         self._executor = self.streams.stream("loop/executor")
         self._now = 0.0
         self._turns_here = 0

@@ -9,6 +9,7 @@ from restate_node.sim.run import RunOptions
 from restate_node.sim.simulators import run_silently
 
 SEEDS_MAX: Final = 300
+ORDERS_MAX: Final = 12
 FIRST_SEEDS: Final = {
     "ack-before-fsync": 175,
     "attach-loses-outcome": 4,
@@ -97,12 +98,16 @@ RARE: Final = (
 
 
 def find_seed(simulator: str, mutant: str, seeds: Iterable[int] | None = None) -> int | None:
-    """The first of the seeds that finds the mutant. By default, the known seed is tried first."""
+    """The first of the seeds that finds the mutant. By default, the known seed is tried first, in
+    several orders: its faults suit the mutant also after the timing of the product has changed.
+    """
     is_cluster = simulator == "cluster"
     code = TELLING.get(mutant, "") if is_cluster else ""
-    known = FIRST_SEEDS.get(mutant, 1) if is_cluster else 1
-    for seed in seeds or dict.fromkeys([known, *range(1, SEEDS_MAX + 1)]):
-        findings = run_silently(simulator, RunOptions(seed, mutant)).findings
+    runs = [RunOptions(seed, mutant) for seed in seeds or range(1, SEEDS_MAX + 1)]
+    if is_cluster and not seeds and mutant in FIRST_SEEDS:
+        runs[:0] = (RunOptions(FIRST_SEEDS[mutant], mutant, order=at) for at in range(ORDERS_MAX))
+    for run in runs:
+        findings = run_silently(simulator, run).findings
         if any(not code or finding.startswith(f"{code} violated") for finding in findings):
-            return seed
+            return run.seed
     return None
