@@ -78,7 +78,7 @@ def test_the_newest_sdk_and_an_agent_work(tmp_path: Path) -> None:
     """
     python = tmp_path / "venv" / "bin" / "python"
     run(UV, "venv", "--quiet", "--python", sys.executable, tmp_path / "venv")
-    newest = ("restate-sdk[pydantic-ai]", "pytest", "pytest-asyncio")
+    newest = ("restate-sdk[pydantic-ai]", "pytest", "pytest-asyncio", "hypothesis")
     run(UV, "pip", "install", "--quiet", "--python", python, "--editable", ROOT, *newest)
     (tmp_path / "test_agent.py").write_text(AGENT_TEST)
     run(python, "-m", "pytest", tmp_path / "test_agent.py")
