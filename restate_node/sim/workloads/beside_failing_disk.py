@@ -16,6 +16,7 @@ from restate_node.sim.workloads.state_writes import write_to
 from restate_node.sim.world import NodeLife, World
 from restate_node.types.log.chains import ReplicatedSegment
 from restate_node.types.messages.processors import RunMode
+from restate_node.types.nodes import by_host
 from restate_node.types.partitions import Partition
 
 PROBABILITY: Final = 0.2
@@ -29,11 +30,15 @@ FILLING: Final = bytes(70 * 1024)
 
 
 def is_tolerated(world: World) -> bool:
-    """Whether the cluster can do without any one disk."""
+    """Whether the cluster can do without any one disk. The operator may have left a log server
+    read-only.
+    """
     options = world.options
-    is_whole = len(world.lives) == len(options.hosts)
-    hosts = len(options.hosts) - len(options.members)
-    return is_whole and hosts >= HOSTS_MIN and hosts > options.replication > 1
+    if len(world.lives) < len(options.hosts):
+        return False
+    servers = world.lives[0].node.cache.nodes.value.log_servers()
+    hosts = len(by_host([one for one in servers if one.storage_state.in_new_nodesets]))
+    return hosts >= HOSTS_MIN and hosts > options.replication > 1
 
 
 async def run(fault: FailingDisk, world: World) -> None:
