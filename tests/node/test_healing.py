@@ -46,6 +46,8 @@ async def start(world: NodeWorld, *numbers: int, copies: int = 1, **options: Any
         options = {"worker": SOON, **options}
         world.start(name, default_num_partitions=1, default_replication=replication, **options)
     await world.ready(*names)
+    server = world.nodes[names[0]].metadata_server
+    await until(lambda: len(server.status().voters) >= len(names))
 
 
 async def write_key(world: NodeWorld, key: str) -> int:

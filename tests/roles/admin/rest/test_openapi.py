@@ -123,16 +123,18 @@ async def visit_schedules(tour: Tour) -> None:
 
 
 async def visit_replays(tour: Tour, restate: Cluster, uri: str) -> None:
+    """Hypercorn may hang at its end if an attempt is open, so the call here completes."""
     [old] = (await tour("GET /deployments/uses"))["deployments"]
-    sent = await restate.send("Greeter/greet_in_a_month", "Ada")
+    sent = await restate.send("Greeter/greet", "Ada", idempotency_key="kept")
+    await sent.attach()
     await tour(f"GET /invocations/{sent.id}/journal")
-    await tour("POST /deployments/check", {"uri": uri, "completed": 5})
+    await tour("POST /deployments/check", {"uri": uri})
     await tour(f"POST /deployments/{old['id']}/pause-misfits")
     await tour(f"POST /deployments/{old['id']}/move", {}, fails=True)
-    async with behind_a_socket(app(greeter())) as other:
-        new = await tour("POST /deployments", {"uri": other})
-        await tour(f"POST /deployments/{old['id']}/move", {"to": new["id"]})
-        await tour(f"DELETE /deployments/{new['id']}?force=true")
+    await restate.register(app(greeter()))
+    [new] = {one["id"] for one in (await tour("GET /deployments"))["deployments"]} - {old["id"]}
+    await tour(f"POST /deployments/{old['id']}/move", {"to": new})
+    await tour(f"DELETE /deployments/{new}?force=true")
 
 
 async def visit_deployments(tour: Tour) -> None:
