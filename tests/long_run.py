@@ -77,7 +77,7 @@ class LongRun:
         self.directory = directory / state
         self.directory.mkdir(parents=True, exist_ok=True)
         for other in set(directory.iterdir()) - {self.directory}:
-            shutil.rmtree(other)
+            shutil.rmtree(other, ignore_errors=True)  # A run of other steps may do it, too.
 
     def run(self, steps: dict[str, list[str]]) -> int:
         """Run the steps that have not passed, print the table, and return the exit code."""

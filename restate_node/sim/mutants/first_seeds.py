@@ -12,6 +12,7 @@ SEEDS_MAX: Final = 300
 ORDERS_MAX: Final = 12
 FIRST_SEEDS: Final = {
     "ack-before-fsync": 175,
+    "alive-is-enough": 44,
     "attach-loses-outcome": 4,
     "batch-overtakes-backlog": 4,
     "damaged-store-stays": 15,
@@ -44,6 +45,7 @@ FIRST_SEEDS: Final = {
     "skip-trim-gap": 230,
     "slow-is-dead": 95,
     "start-before-durable": 4,
+    "successor-only-in-log": 44,
     "successor-repeats-ids": 9,
     "timer-early": 12,
     "tokens-pile-up": 22,
