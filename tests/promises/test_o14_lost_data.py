@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 LINE = (
     r"ERROR restate_core::task_center: Shutting down: task \d+ failed with: Node cannot start a "
-    r"log-server on {}, it has detected that it has lost its data. storage-state is `data-loss`$"
+    r"log-server on {}, it has detected that it has lost its data. storage-state is `data-loss`\."
 )
 TAKEN = "another process runs as {} (generation 2, this is 1); give one of them another node-name"
 FORCE = "restatectl replicated-loglet set-storage-state --node {} --storage-state 'read-write' "

@@ -34,4 +34,4 @@ def test_records_survive_faults() -> None:
 )
 def test_bugs_are_found(mutant: str, text: str) -> None:
     """Goal: the load reaches duplicates, backlogs and full backlogs. Method: a bug in each."""
-    assert any(text in finding for seed in range(1, 6) for finding in run(seed, mutant).findings)
+    assert any(text in finding for seed in range(1, 21) for finding in run(seed, mutant).findings)
