@@ -27,10 +27,11 @@ NO_SNAPSHOT = "A log trim gap was encountered, but no snapshot is available for 
 TOO_OLD = "The latest available snapshot is from an LSN before the target LSN!"
 
 
-def test_o16_three_lines(empty: OperatedCluster, tmp_path: Path) -> None:
+def test_o16_three_lines(empty: OperatedCluster, tmp_path: Path, monkeypatch) -> None:
     """Goal: no record is ever skipped, and each cause has its line. How: a worker without its
     store, its log trimmed: first without a repository, then with an empty one, then with a snapshot
     from below the trim point. One from above it ends the waiting; both replicas are then equal."""
+    monkeypatch.setenv("RESTATE_WORKER__SNAPSHOTS__FROM_PEERS", "false")  # or a peer closes the gap
     directory = tmp_path / "snapshots-repository"
     directory.mkdir()
     tables = repository(f"file://{directory}")

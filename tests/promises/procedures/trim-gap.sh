@@ -1,5 +1,7 @@
 # How both recoveries begin: node-2, a worker, lost its state, and the logs were trimmed. Sourced.
 
+# By default a peer closes the gap, and no procedure is needed.
+export RESTATE_WORKER__SNAPSHOTS__FROM_PEERS=false
 BOTH_JOINED='(?s)(?=.*\n0 +N1:\d+ [^\n]*Active)(?=.*\n0 +N2:\d+ [^\n]*Active)(?=.*\n1 +N1:\d+ [^\n]*Active)(?=.*\n1 +N2:\d+ [^\n]*Active)'
 
 trim_gap() {
