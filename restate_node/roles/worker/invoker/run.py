@@ -69,7 +69,8 @@ logger = structlog.get_logger(__name__)
 HTTP_ERRORS: Final = range(400, 570)
 """Higher codes belong to the service protocol, and callers do not get them."""
 UNSTORED_REPORTS_MAX: Final = 32
-"""Bounds what one attempt adds to the log while a sync is slow. Other calls wait behind it."""
+UNSTORED_ENTRIES_MAX: Final = 128
+"""Both bound what one attempt has on its way through the log. Other calls wait behind it."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
 _MAY_FAIL: Final = (Completed, Failed, Paused)
@@ -96,8 +97,8 @@ class InvocationRun:
         self._journal = RunJournal(invocation, number, context, self.memory)
         self._unwritten = 0
         """Reports that are on their way to the log, and in memory."""
-        self._reports = 0
-        """Written and not stored yet."""
+        self._reports: list[int] = []
+        """The number of entries in each report that is written and not stored yet."""
         self._stored: asyncio.Event | None = None
         self._go_on: asyncio.Event | None = None
         """Only a run that waits needs these two."""
@@ -144,7 +145,8 @@ class InvocationRun:
     @property
     def is_ahead(self) -> bool:
         """See `Run`."""
-        return self._reports >= UNSTORED_REPORTS_MAX
+        reports = self._reports
+        return len(reports) >= UNSTORED_REPORTS_MAX or sum(reports) >= UNSTORED_ENTRIES_MAX
 
     async def all_stored(self) -> None:
         """See `Run`."""
@@ -166,7 +168,7 @@ class InvocationRun:
             progress = with_hook(progress, self._target, self.deployment, self._context)
         self._context.log.report(progress, self._written)
         self._end = progress.end
-        self._reports += 1
+        self._reports.append(len(progress.entries))
         self._unwritten += 1
 
     def _written(self) -> None:
@@ -184,7 +186,7 @@ class InvocationRun:
         """Entries are in the journal."""
         self._journal.has_grown()
         if effect.is_report:
-            self._reports -= 1
+            del self._reports[:1]
             if self._stored is not None:
                 self._stored.set()
         if self.attempt is not None:

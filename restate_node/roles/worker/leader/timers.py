@@ -30,7 +30,7 @@ from restate_node.types.wal import FireTimer
 
 FIRST_ROWS: Final = 8
 """Most scans find few due timers, and a rate limit causes a hundred scans a second."""
-ROWS_MAX: Final = 64
+ROWS_MAX: Final = 32
 """Also the limit for timers on their way: a new call waits behind them in the log."""
 STEPS_MAX: Final = 16
 """Steps of schedules in one scan. Each takes up to a millisecond."""

@@ -10,12 +10,14 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
-from restate_node.roles.worker.invoker.run import UNSTORED_REPORTS_MAX
+from restate_node.roles.worker.invoker.attempt import REPORT_ENTRIES_MAX
+from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
 from restate_node.roles.worker.leader.timers import ROWS_MAX
 from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreBusy
+from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.runtime.watch import Watch
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Success
@@ -35,10 +37,31 @@ def nothing_is_applied() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def frames_are_sent_together() -> Iterator[None]:
+    """For one handler, which must not wait meanwhile."""
+    sent: list[tuple[ServiceCall, bytes]] = []
+
+    def keep(call: ServiceCall, frame: bytes) -> None:
+        sent.append((call, frame))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ServiceCall, "send", keep)
+        yield
+    sent[0][0].send(b"".join(frame for _, frame in sent))
+
+
 @pytest.mark.parametrize(
-    ("handlers", "limit"), [(1, UNSTORED_REPORTS_MAX), (10, UNAPPLIED_RECORDS_MAX)]
+    ("handlers", "at_once", "limit"),
+    [
+        (1, 1, UNSTORED_REPORTS_MAX),
+        (1, REPORT_ENTRIES_MAX, UNSTORED_ENTRIES_MAX // REPORT_ENTRIES_MAX),
+        (10, 1, UNAPPLIED_RECORDS_MAX),
+    ],
 )
-def test_attempts_wait_until_their_reports_are_applied(handlers: int, limit: int) -> None:
+def test_attempts_wait_until_their_reports_are_applied(
+    handlers: int, at_once: int, limit: int
+) -> None:
     """Goal: a new call finds few records before it. Method: handlers write and never wait, while
     the store takes nothing.
     """
@@ -46,7 +69,9 @@ def test_attempts_wait_until_their_reports_are_applied(handlers: int, limit: int
 
     async def write(ctx: Conversation) -> bytes:
         for number in range(writes):
-            ctx.set(f"key-{number}", b"1")
+            with frames_are_sent_together():
+                for _ in range(at_once):
+                    ctx.set(f"key-{number}", b"1")
             await asyncio.sleep(0.01)
         return b"done"
 
@@ -87,7 +112,7 @@ def test_few_timers_are_on_their_way() -> None:
         with nothing_is_applied():
             await asyncio.sleep(61)
             unapplied = len(world.log.records) - worker.manager.stores()[P0].applied
-        assert ROWS_MAX <= unapplied < 100
+        assert ROWS_MAX <= unapplied < 64
         for call in calls:
             assert (await ended(worker, call.id)).outcome == Success(b"done")
 
