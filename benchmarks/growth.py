@@ -118,7 +118,7 @@ async def _queues(directory: Path, sizes: tuple[int, int]) -> Costs:
 @asynccontextmanager
 async def _grown_node(history: History, directory: Path, size: int) -> AsyncIterator[LocalNodes]:
     async with local_nodes(directory, count=1) as node:
-        await _query_ms(node, "SELECT count(*) FROM state")  # waits until each partition is led
+        await node.first_query()
         await node.stop()
         await add_history(directory / node.places[0].name, PARTITIONS, history, size)
         node.start()

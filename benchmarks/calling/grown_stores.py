@@ -42,6 +42,7 @@ from restate_node.wire import journal_codec
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
 SERVICES: Final = 10
+HANDLER: Final = "handle"
 FAILED_SHARE: Final = 0.05
 ITEMS_PER_WRITE: Final = 1000
 READS: Final = 1001
@@ -55,11 +56,13 @@ History = Callable[[int, Random], Iterator[Mutation]]
 """The rows of one item with this partition key."""
 
 
-def completed_invocation(partition_key: int, rng: Random) -> Iterator[Mutation]:
-    """A call of the last twelve hours, with its input and the timer of its retention."""
+def completed_invocation(
+    partition_key: int, rng: Random, older_by_ms: int = 0
+) -> Iterator[Mutation]:
+    """A call of the last twelve hours, with its input and the timer of a day's retention."""
     invocation = raw_id(partition_key, rng.getrandbits(128))
-    at_ms = int(time.time() * 1000) - rng.randrange(DAY_MS // 2)
-    target = Target(TargetKind.SERVICE, f"Service{rng.randrange(SERVICES)}", "handle")
+    at_ms = int(time.time() * 1000) - older_by_ms - rng.randrange(DAY_MS // 2)
+    target = Target(TargetKind.SERVICE, f"Service{rng.randrange(SERVICES)}", HANDLER)
     outcome = Failure(500, "failed") if rng.random() < FAILED_SHARE else Success(b'"result"')
     record = InvocationRecord(Stage.COMPLETED, target, at_ms, at_ms, 1, Retention(DAY_MS, DAY_MS))
     record = record.with_(completed_at_ms=at_ms, outcome=outcome, entries=1, commands=1)

@@ -90,6 +90,11 @@ class LocalNodes:
 
         return await asyncio.gather(*(first(place) for place in self.places))
 
+    async def first_query(self) -> None:
+        """Wait until each partition answers a query, also on hold; raises WorldFailed."""
+        body = json.dumps({"query": "SELECT count(*) FROM state"}).encode()
+        await self._until(self.places[0].admin_port, "/query", body, 200)
+
     async def _until(self, port: int, path: str, body: bytes, wanted: int) -> None:
         caller, said, give_up_at = Caller(port), "no answer", monotonic() + READY_WITHIN_S
         while monotonic() < give_up_at:

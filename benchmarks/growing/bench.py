@@ -7,23 +7,26 @@ import json
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
+from itertools import repeat
 from pathlib import Path
 from statistics import median
 from time import perf_counter
-from typing import Any, Final
+from typing import Final
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import psutil
 
 from benchmarks.appending.world import WorldFailed
+from benchmarks.calling.grown_stores import History, add_history
 from benchmarks.calling.http_caller import HOST, Caller
-from benchmarks.calling.local_nodes import LocalNodes, local_nodes
+from benchmarks.calling.local_nodes import LocalNodes, local_nodes, send_all
 from benchmarks.calling.sleeping_service import OBJECT
 from benchmarks.common import processes
 from benchmarks.common.measurement import MEGABYTE
 
 PARTITIONS: Final = 4
+SENDS_IN_FLIGHT: Final = 128
 PROBE_PAUSE_S: Final = 0.05
 COUNT_PAUSE_S: Final = 0.5
 TICK_S: Final = 0.01
@@ -50,39 +53,52 @@ class Cost:
 class Bench:
     """The node, and requests to it. All methods raise WorldFailed."""
 
-    def __init__(self, node: LocalNodes) -> None:
+    def __init__(self, node: LocalNodes, directory: Path) -> None:
         self.node = node
+        self._directory = directory
         self._place = node.places[0]
         self._process = psutil.Process(node.process_ids[0])
 
-    async def call(self, path: str, argument: object = None) -> Any:
-        """The answer of the ingress."""
-        return await _request(self._place.ingress_port, "POST", path, argument)
+    async def call(self, path: str, argument: object = None) -> None:
+        """Call the ingress, and wait for its answer."""
+        await _request(self._place.ingress_port, "POST", path, argument)
 
-    async def admin(self, method: str, path: str, body: object) -> Any:
-        """The answer of the admin API."""
+    async def admin(self, method: str, path: str, body: object) -> bytes:
+        """The answer of the admin API. Parsing a large one here would delay the other calls."""
         return await _request(self._place.admin_port, method, path, body)
 
     async def count(self, condition: str) -> int:
         """The invocations that match."""
         query = f"select count(*) as n from sys_invocation where {condition}"
-        return (await self.admin("POST", "/query", {"query": query}))["rows"][0]["n"]
+        return json.loads(await self.admin("POST", "/query", {"query": query}))["rows"][0]["n"]
 
-    async def until(self, count: int, condition: str, within_s: float = WITHIN_S) -> None:
+    async def until(self, count: int, condition: str) -> None:
         """Wait until that many invocations match."""
-        due_s = perf_counter() + within_s
+        due_s = perf_counter() + WITHIN_S
         while (found := await self.count(condition)) != count:
             if perf_counter() > due_s:
                 raise WorldFailed(
                     f"{found:,} instead of {count:,} invocations have {condition} after "
-                    f"{within_s:.0f} s: use a quieter machine, or fewer --items"
+                    f"{WITHIN_S:.0f} s: use a quieter machine, or fewer --items"
                 )
             await asyncio.sleep(COUNT_PAUSE_S)
 
-    async def hold_for(self, seconds: float) -> None:
-        """Let the timers of that time become due, without firing one."""
+    async def send_all(self, path: str, count: int) -> None:
+        """Send that many calls, and do not wait for their results."""
+        taken = await send_all(self._place.ingress_port, path, repeat("", count), SENDS_IN_FLIGHT)
+        if taken != count:
+            raise WorldFailed(f"{path} took only {taken:,} of {count:,} calls")
+
+    async def add_history(self, history: History, items: int) -> None:
+        """Write rows into the stores, between a stop and a start of the node."""
+        async with self.node.stopped(self._place):
+            await add_history(self._directory / self._place.name, PARTITIONS, history, items)
+        self._process = psutil.Process(self.node.process_ids[0])
+        await self.node.first_query()
+
+    async def hold(self) -> None:
+        """Until the release, no timer fires."""
         await self._ctl("hold")
-        await asyncio.sleep(seconds)
 
     async def release(self) -> None:
         await self._ctl("release")
@@ -92,10 +108,8 @@ class Bench:
         others_s, worked_s, memory = list[float](), [TICK_S], list[int]()
         before_s = self._processor_s()
         working = asyncio.ensure_future(work)
-        if is_held:
-            await self.call(
-                f"/{OBJECT}/held/nap"
-            )  # It waits for the release, so it does not count.
+        if is_held:  # This call waits for the release, so it does not count.
+            await self.call(f"/{OBJECT}/held/nap")
         with closing(Caller(self._place.ingress_port)) as caller:
             while not others_s or not working.done():
                 began_s, used_s = perf_counter(), self._processor_s()
@@ -128,7 +142,7 @@ async def new_bench(directory: Path) -> AsyncIterator[Bench]:
         service = processes.start(arguments, directory / "service.log")
         try:
             await node.register(f"http://{HOST}:{port}/", use_http_11=False)
-            bench = Bench(node)
+            bench = Bench(node, directory)
             await bench.call("/Grow/fan_out", 100)
             await bench.count("true")
             yield bench
@@ -136,14 +150,14 @@ async def new_bench(directory: Path) -> AsyncIterator[Bench]:
             await asyncio.to_thread(processes.stop, [service])
 
 
-async def _request(port: int, method: str, path: str, body: object) -> Any:
+async def _request(port: int, method: str, path: str, body: object) -> bytes:
     data, headers = (None, {}) if body is None else (json.dumps(body).encode(), _JSON)
 
-    def send() -> Any:
+    def send() -> bytes:
         request = Request(f"http://{HOST}:{port}{path}", data, headers, method=method)
         try:
             with urlopen(request, timeout=WITHIN_S) as answer:
-                return json.loads(answer.read() or "null")
+                return answer.read()
         except HTTPError as error:
             with error:
                 raise WorldFailed(f"{path} answered {error.code}: {error.read()[:200]}") from None

@@ -6,18 +6,18 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from typing import Final, NamedTuple
 
+from benchmarks.calling.grown_stores import DAY_MS, HANDLER, completed_invocation
 from benchmarks.calling.sleeping_service import HOST, SERVICE, VERSION
 from benchmarks.growing.bench import Bench, Cost
 
 READS: Final = 200
 REGISTRATIONS: Final = 10
-ITEMS_PER_S: Final = 1000
-"""Fewer than a node prepares, so that no timer is due before the hold."""
+DELAY_S: Final = 1
 
 _NAPS: Final = f"target_service_name = '{SERVICE}'"
-_OPEN_NAPS: Final = f"{_NAPS} and status <> 'completed'"
 
 
 async def _steps(bench: Bench, size: int) -> Cost:
@@ -50,30 +50,23 @@ async def _large_object(bench: Bench, size: int) -> Cost:
 
 
 async def _timers(bench: Bench, size: int) -> Cost:
-    delay_s = _time_to_prepare_s(size)
-    await bench.call("/Grow/send", {"count": size, "delay_s": delay_s})
-    await bench.until(size, _OPEN_NAPS, within_s=delay_s)
-    return await _at_once(bench, delay_s, _OPEN_NAPS)
+    await bench.hold()
+    await bench.send_all(f"/{SERVICE}/nap/send?delay={DELAY_S}s", size)
+    await asyncio.sleep(DELAY_S)
+    return await _at_once(bench, size, f"{_NAPS} and status <> 'completed'")
 
 
 async def _expiry(bench: Bench, size: int) -> Cost:
-    retention_s, earlier = _time_to_prepare_s(size), await bench.count(_NAPS)
-    await bench.admin("PATCH", f"/services/{SERVICE}", {"idempotency_retention": f"{retention_s}s"})
-    await bench.call("/Grow/send", {"count": size, "delay_s": 0})
-    await bench.until(earlier + size, f"{_NAPS} and status = 'completed'", retention_s)
-    return await _at_once(bench, retention_s, _NAPS, earlier)
+    await bench.hold()
+    await bench.add_history(partial(completed_invocation, older_by_ms=DAY_MS), size)
+    return await _at_once(bench, size, f"target_handler_name = '{HANDLER}'")
 
 
-def _time_to_prepare_s(size: int) -> int:
-    return 15 + size // ITEMS_PER_S
-
-
-async def _at_once(bench: Bench, due_in_s: int, condition: str, staying: int = 0) -> Cost:
-    """Let the timers of these invocations fire together."""
-    await bench.hold_for(due_in_s)
-    items = await bench.count(condition) - staying
-    work = asyncio.gather(bench.release(), bench.until(staying, condition))
-    return await bench.measure(items, work, is_held=True)
+async def _at_once(bench: Bench, size: int, condition: str) -> Cost:
+    """End the hold, so that the timers of these invocations fire together."""
+    await bench.until(size, condition)
+    work = asyncio.gather(bench.release(), bench.until(0, condition))
+    return await bench.measure(size, work, is_held=True)
 
 
 async def _schedules(bench: Bench, size: int) -> Cost:

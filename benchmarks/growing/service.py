@@ -35,13 +35,6 @@ async def fan_out(ctx: restate.Context, count: int) -> None:
         await call
 
 
-@grow.handler()
-async def send(ctx: restate.Context, order: dict[str, int]) -> None:
-    delay = timedelta(seconds=order["delay_s"]) if order["delay_s"] else None
-    for _ in range(order["count"]):
-        ctx.generic_send(SERVICE, "nap", b"", send_delay=delay)
-
-
 @store.handler()
 async def fill(ctx: restate.ObjectContext, count: int) -> None:
     for number in range(count):
