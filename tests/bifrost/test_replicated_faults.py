@@ -15,7 +15,14 @@ from restate_node.runtime.simulated.medium import DiskFaults
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
 from restate_node.types.log.records import RecordBatch
 from restate_node.types.messages.fabric import Swimlane
-from restate_node.types.messages.log import AppendStatus, LogletHeader, Records, Status, Store
+from restate_node.types.messages.log import (
+    TAIL_WAIT_MAX_S,
+    AppendStatus,
+    LogletHeader,
+    Records,
+    Status,
+    Store,
+)
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import StorageState
 from tests.bifrost.log_world import Host, World, appended, batch, tell
@@ -320,6 +327,30 @@ def test_a_follower_does_not_depend_on_its_own_log_server() -> None:
         assert await follower.run(read(followed, 1, 2)) == ["a"]
 
     tell(story)
+
+
+def test_a_follower_of_an_idle_log_polls_seldom() -> None:
+    """Goal: an idle log costs its followers little, and its next record reaches them at once.
+    Method: count the polls of a minute, none of which may fail, and then append.
+    """
+
+    async def story(world: World) -> None:
+        host, follower = world.hosts[1], world.hosts[3]
+        loglet, followed = host.loglet(world.params()), follower.loglet(world.params())
+
+        async def polls() -> int:
+            count = 0
+            while followed.known_tail.value.offset < 2:
+                await followed.wait_for_tail(LogletOffset(2))
+                count += 1
+            return count
+
+        following = follower.spawn(polls())
+        await asyncio.sleep(60)
+        await host.run(appended(loglet, batch("a")))
+        assert await asyncio.wait_for(following, 0.5) <= 60 / TAIL_WAIT_MAX_S + 2
+
+    tell(story, range(3))
 
 
 def test_abandoned_tail_waits_are_dropped() -> None:

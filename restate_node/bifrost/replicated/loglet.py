@@ -41,6 +41,7 @@ from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTa
 from restate_node.types.log.records import RecordBatch
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.log import (
+    TAIL_WAIT_MAX_S,
     Append,
     Appended,
     AppendStatus,
@@ -57,6 +58,9 @@ APPEND_TIMEOUT_S: Final = 10.0
 SEQUENCER_TIMEOUT_S: Final = 0.5
 READ_TIMEOUT_S: Final = 2.0
 TAIL_POLL_S: Final = 1.0
+IDLE_POLL_S: Final = TAIL_WAIT_MAX_S + TAIL_POLL_S
+"""Long enough for the log server to end the wait. It ends many at once, so an idle node wakes
+once for them all."""
 OWN_POLL_SHARE: Final = 0.75
 JOINED_BYTES_MAX: Final = 64 * 1024
 """A read joins small runs up to this size, because consumers have a fixed cost for each run."""
@@ -89,6 +93,8 @@ class ReplicatedLoglet:
         self._remote_tail = Watch(LogletTail(TailState.OPEN, OLDEST_OFFSET))
         self._proven_end: LogletTail | None = None
         self._prefer_own = True
+        self._confirmed_tail: LogletOffset | None = None
+        """The tail, if the sequencer had nothing new when a poll last asked it."""
         self._patience = ReadPatience(READ_TIMEOUT_S)
         self.params = nodes.params
         self.id = nodes.params.loglet_id
@@ -163,11 +169,12 @@ class ReplicatedLoglet:
             return
         node = self._poll_target()
         self._prefer_own = True
-        request = WaitForTail(self.id, offset, committed=True)
+        request, loop = WaitForTail(self.id, offset, committed=True), asyncio.get_running_loop()
+        is_idle = self._confirmed_tail == self._remote_tail.value.offset
+        timeout_s = (IDLE_POLL_S if is_idle else TAIL_POLL_S) + self._rng.random()
+        began_s = loop.time()
         try:
-            header = await self._fabric.call(
-                node, request, LogletHeader, timeout_s=TAIL_POLL_S + self._rng.random()
-            )
+            header = await self._fabric.call(node, request, LogletHeader, timeout_s=timeout_s)
         except RpcFailure as failure:
             if not failure.maybe_executed:
                 self._prefer_own = False
@@ -176,6 +183,9 @@ class ReplicatedLoglet:
             return
         self._learned(header.known_global_tail)
         if header.known_global_tail >= offset:
+            return
+        if not header.sealed and loop.time() - began_s > TAIL_POLL_S:  # the wait has expired
+            await self._hear_sequencer()
             return
         self._prefer_own = False
         await self._hear_sequencer()
@@ -218,6 +228,8 @@ class ReplicatedLoglet:
         may have been lost, and an idle sequencer does not repeat it.
         """
         tail = await self._ask_sequencer()
+        has_no_news = tail is not None and tail.offset == self._remote_tail.value.offset
+        self._confirmed_tail = self._remote_tail.value.offset if has_no_news else None
         if tail is not None:
             self._learned(tail.offset)
 

@@ -4,7 +4,7 @@ Stores and seals of one loglet are staged in the order in which they were admitt
 reports them durable in that order; the state machine relies on it. Answers that must wait (for a
 write, for a seal, for a tail) are kept as callbacks, and their number is limited. A caller that
 waits for a tail gets an answer after `TAIL_WAIT_MAX_S` in any case, because by then it has given up
-or wants to ask another log server.
+or wants to ask the sequencer or another log server.
 
 A backfill is visible in the store before it is durable, and may never become durable. Digests leave
 out such records, because a repair relies on every record of a digest.
@@ -48,6 +48,7 @@ from restate_node.types.ids import GenerationalNodeId, loglet_text
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.log.records import RecordBatch, cut
 from restate_node.types.messages.log import (
+    TAIL_WAIT_MAX_S,
     ChecksumRun,
     Checksums,
     Digest,
@@ -69,8 +70,6 @@ from restate_node.types.messages.log import (
 logger = structlog.get_logger(__name__)
 
 WAITERS_MAX: Final = 4096
-TAIL_WAIT_MAX_S: Final = 3.0
-"""The longest time to keep an answer waiting. No caller waits longer."""
 READ_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit for the size of an answer. Only a single larger run may exceed it."""
 CHECKSUMS_MAX: Final = 2048

@@ -8,10 +8,14 @@ last. The structs are sent unchanged, as msgpack arrays. New fields are appended
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 from restate_node.types.ids import GenerationalNodeId, LogId, LogletId, SegmentIndex
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.messages import Message
+
+TAIL_WAIT_MAX_S: Final = 3.0
+"""After this time a log server answers `WaitForTail`, whatever the tail is."""
 
 
 class Status(IntEnum):

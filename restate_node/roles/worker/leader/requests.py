@@ -41,7 +41,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
 from restate_node.roles.worker.leader.journal_parts import read_part
 from restate_node.roles.worker.leader.schedules import Schedules
-from restate_node.roles.worker.leader.submissions import SWEEP_S, Submissions
+from restate_node.roles.worker.leader.submissions import Submissions
 from restate_node.roles.worker.leader.term import OnCommitted, Term
 from restate_node.roles.worker.leader.unknown_invocations import UnknownInvocations
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -124,8 +124,8 @@ class LeaderRequests:
     async def sweep(self) -> None:
         """End the waits that have taken too long, until cancelled."""
         while True:
-            await asyncio.sleep(SWEEP_S)
-            self._submissions.sweep(self._loop.time())
+            pause_s = self._submissions.sweep(self._loop.time())
+            await asyncio.sleep(pause_s)
 
     def close(self, reason: str) -> None:
         """Fail all requests that wait."""

@@ -121,8 +121,10 @@ class Submissions:
         if reply is not None:
             reply(failure)
 
-    def sweep(self, now: float) -> None:
-        """Reply with a timeout to callers that have waited for `ROUND_S`."""
+    def sweep(self, now: float) -> float:
+        """Reply with a timeout to callers that have waited for `ROUND_S`. Returns the seconds until
+        the next sweep.
+        """
         for invocation, questions in list(self._waiting.items()):
             if questions[0].until > now:
                 continue
@@ -133,6 +135,7 @@ class Submissions:
                 self._waiting[invocation] = left
             else:
                 del self._waiting[invocation]
+        return SWEEP_S if self._waiting else ROUND_S
 
     def close(self, reason: str) -> None:
         """The term is over: reply to all callers that the outcome is unknown."""
