@@ -2,10 +2,12 @@
 
 A working leader stays, because each move makes running handlers repeat their last step. A leader is
 replaced if its node is dead, has left the replica set, may no longer take partitions, or has a full
-or failing disk, and if an operator wants it on another node. It also moves from a node that leads
-more than ceil(P / N) + 1 partitions to one that leads fewer and can take over at once. This happens
-only in a steady cluster: while nodes come and go, leaders would move back and forth. An ordered
-move counts as done; otherwise each look until then would order more of them.
+or failing disk, and if an operator wants it on another node. Leaders also move to replicas that
+can take over at once, until each node leads between floor(P / N) - 1 and ceil(P / N) + 1
+partitions. The lower limit gives a restarted node its share again: in a large cluster, its absence
+overloads no other node. These moves happen only in a steady cluster: while nodes come and go,
+leaders would move back and forth. An ordered move counts as done; otherwise each look until then
+would order more of them.
 
 A replica that can lead now is preferred to one that has to catch up first:
 
@@ -25,6 +27,7 @@ further decisions.
 from __future__ import annotations
 
 from collections import Counter
+from typing import Final
 
 import msgspec
 import xxhash
@@ -37,6 +40,8 @@ from restate_node.types.partitions import (
     NodeAffinity,
 )
 
+BALANCING_PASSES_MAX: Final = 8
+"""A move can make room for another one. The next look finds those that remain."""
 _HASH_SEED = 1609587929392839161
 
 
@@ -62,6 +67,7 @@ class _Election:
         impaired = view.full | view.failing
         self._eligible = {node.id: node for node in view.eligible() if node.id not in impaired}
         partitions, nodes = len(view.table.partitions), max(1, len(self._eligible))
+        self._load_min = partitions // nodes - 1
         self._load_max = -(-partitions // nodes) + 1
         self._placed = {
             partition: epoch
@@ -79,8 +85,12 @@ class _Election:
     def run(self) -> list[AppointLeader]:
         for partition, epoch in self._placed.items():
             self._judge(partition, epoch)
-        for partition, epoch in self._placed.items():
-            self._relieve(partition, epoch)
+        for _ in range(BALANCING_PASSES_MAX):
+            before = self._load.copy()
+            for partition, epoch in self._placed.items():
+                self._relieve(partition, epoch)
+            if self._load == before:
+                break
         return [self._appointed[partition] for partition in sorted(self._appointed)]
 
     def _judge(self, partition: PartitionId, epoch: EpochMetadata) -> None:
@@ -101,9 +111,8 @@ class _Election:
             self._appoint(partition, chosen, cause)
 
     def _relieve(self, partition: PartitionId, epoch: EpochMetadata) -> None:
-        """Take this partition from a node that leads too many.
-
-        No move brings its new node above the limit, so one pass over the partitions is enough.
+        """Take this partition from a node that leads too many, or for one that leads too few. No
+        move brings either node beyond a limit.
         """
         leader = self._leaders.get(partition)
         if leader is None or _is_frozen(epoch) or self._is_preferred(epoch, leader):
@@ -213,12 +222,19 @@ class _Election:
 
     def _overload(self, incumbent: PlainNodeId, chosen: PlainNodeId) -> str | None:
         load, target_load = self._load[incumbent], self._load[chosen]
-        if not self._view.steady or load <= self._load_max or target_load >= self._load_max:
+        if not self._view.steady:
             return None
-        return (
-            f"{plain_text(incumbent)} leads {load} partitions, more than {self._load_max}; "
-            f"{plain_text(chosen)} leads {target_load}"
-        )
+        if load > self._load_max > target_load:
+            return (
+                f"{plain_text(incumbent)} leads {load} partitions, more than {self._load_max}; "
+                f"{plain_text(chosen)} leads {target_load}"
+            )
+        if load > self._load_min > target_load and chosen in self._eligible:
+            return (
+                f"{plain_text(chosen)} leads {target_load} partitions, fewer than "
+                f"{self._load_min}; {plain_text(incumbent)} leads {load}"
+            )
+        return None
 
 
 def _is_frozen(epoch: EpochMetadata) -> bool:

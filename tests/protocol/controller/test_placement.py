@@ -403,6 +403,22 @@ def test_an_overloaded_leader_gives_some_away() -> None:
     assert max(Counter(cluster.leaders.values()).values()) == 4
 
 
+@pytest.mark.parametrize(("size", "partitions"), [(3, 6), (9, 18), (9, 48), (24, 480)])
+def test_restarted_nodes_lead_their_share_again(size: int, partitions: int) -> None:
+    """Goal: a rolling restart leaves no node without work, although none is overloaded.
+
+    How: the leaders of each node flee in turn, while its replicas stay.
+    """
+    cluster = settled(size=size, partitions=partitions)
+    for number in range(1, size + 1):
+        cluster.dead = {number}
+        cluster.obey([d for d in plan(cluster.view()) if isinstance(d, AppointLeader)])
+        cluster.dead = set()
+        cluster.settle()
+        led = sum(node == number for node in cluster.leaders.values())
+        assert led >= partitions // size - 1
+
+
 def test_moves_under_way_count_as_done() -> None:
     """Goal: an overload orders each move once. How: look again before the appointed nodes lead."""
     cluster = settled(size=3, partitions=9, replication="3")
