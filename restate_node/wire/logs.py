@@ -8,7 +8,8 @@ segments as `[base LSN, segment]` pairs by ascending LSN.
 
 from __future__ import annotations
 
-from typing import Literal
+from functools import lru_cache
+from typing import Final, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -38,6 +39,9 @@ from restate_node.wire.storage_codec import (
     encode_shape,
     u64,
 )
+
+REMEMBERED_PARAMS_MAX: Final = 4096
+"""A new version of the object repeats almost all segments, and their parameters cost the most."""
 
 
 class _ReplicatedParams(msgspec.Struct):
@@ -113,6 +117,7 @@ def encode_chain(chain: Chain) -> bytes:
     return encode_shape(_chain_shape(chain))
 
 
+@lru_cache(REMEMBERED_PARAMS_MAX)
 def decode_replicated_params(text: str) -> ReplicatedParams:
     """The JSON text of a replicated segment; CodecError if it is not one."""
     return built(decode_json(text, _ReplicatedParams), _build_params)
