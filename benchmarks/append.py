@@ -112,7 +112,7 @@ def _world(arguments: Arguments, directory: Path) -> AbstractAsyncContextManager
         return remote_world(arguments.address, arguments.cluster_name, log, arguments.replication)
     if arguments.bare:
         return bare_world(directory, arguments.replication)
-    return cluster_world(directory, arguments.replication)
+    return cluster_world(directory, arguments.replication, arguments.partitions)
 
 
 def main() -> int:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks.appending.cases import CASES, Case, adapted, find
+from benchmarks.appending.cluster_files import PARTITIONS
 
 EPILOG = "cases: " + "; ".join(f"{case.name} = {case.title}" for case in CASES)
 
@@ -25,6 +26,7 @@ class Arguments:
     log: int | None
     bare: bool
     replication: int
+    partitions: int
     directory: Path | None
     keep: bool
     json: bool
@@ -52,6 +54,7 @@ def parse(argv: Sequence[str] | None = None) -> Arguments:
         log=given.log,
         bare=given.bare,
         replication=given.replication,
+        partitions=given.partitions,
         directory=given.directory,
         keep=given.keep,
         json=given.json,
@@ -79,6 +82,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--log", type=_count, metavar="ID", help="log to append to (one of its own)")
     add("--bare", action="store_true", help="log servers and a sequencer only, no nodes")
     add("--replication", type=_count, default=2, help="durable copies (2)")
+    add("--partitions", type=_count, default=PARTITIONS, help="of the started nodes (%(default)s)")
     add("--directory", type=Path, help="where the started nodes keep their data (a temporary one)")
     add("--keep", action="store_true", help="do not remove that directory")
     add("--json", action="store_true", help="print JSON instead of a table")

@@ -30,7 +30,7 @@ class Counts:
     """To the metadata store, also those that lose their compare-and-swap."""
     written_bytes: int = 0
     decisions: list[float] = field(default_factory=list[float])
-    """The seconds of processor time for each decision of the controller."""
+    """The seconds of the thread's processor time for each decision of the controller."""
 
 
 class Tally:
@@ -82,7 +82,7 @@ class Tally:
         self.object_bytes[key] = len(value.data)
 
     def _decide(self, decide: Original, controller: Controller) -> Any:
-        began = time.process_time()
+        began = time.thread_time()
         decided = decide(controller)
-        self.counts.decisions.append(time.process_time() - began)
+        self.counts.decisions.append(time.thread_time() - began)
         return decided
