@@ -137,6 +137,8 @@ class Replica:
         self._storage = storage
         self._options = options
         self._on_applied = on_applied
+        self._changed: dict[str, None] = {}
+        """The keys that were written but not yet published, in order."""
         self._send: Callable[[RaftMessage], None] | None = None
         self._on_change: Callable[[], None] = lambda: None
         self._applied = restored.snapshot.meta.index
@@ -370,6 +372,7 @@ class Replica:
             self._restore(ready.snapshot)
         for entry in ready.committed:
             self._apply(entry)
+        self._publish_changed()
         for read in ready.reads:
             waiting = self._reads.pop(read.context, None)
             if waiting is not None:
@@ -393,6 +396,7 @@ class Replica:
         waiting = self._proposals.pop(entry.index, None)
         if waiting is None:
             return
+        self._publish_changed()
         if waiting.term != entry.term:
             self._fail(waiting)
         elif not waiting.decided.done():
@@ -403,9 +407,9 @@ class Replica:
         outcome = self.kv.apply(entry.index, command)
         match command:
             case Put(_, key) if isinstance(outcome, Done):
-                self._publish(key)
+                self._changed[key] = None
             case Provision() if outcome == Provisioned(newly_provisioned=True):
-                self._publish(NODES_CONFIGURATION_KEY)
+                self._changed[NODES_CONFIGURATION_KEY] = None
             case Put() | Delete() | Provision():
                 pass
         return outcome
@@ -416,6 +420,12 @@ class Replica:
         self._bytes_since_snapshot = 0
         self._publish_all()
         logger.info("metadata snapshot installed", index=snapshot.meta.index)
+
+    def _publish_changed(self) -> None:
+        """Only the last value of each key: a start replays hundreds, and decoding them is slow."""
+        changed, self._changed = self._changed, {}
+        for key in changed:
+            self._publish(key)
 
     def _publish_all(self) -> None:
         keys = self.kv.keys()

@@ -433,3 +433,19 @@ async def test_foreign_storage_is_refused(loop: SimLoop) -> None:
     n2 = await world.boot("n2")
     cause = await world.run(n2, n2.tasks.shutdown_requested())
     assert "belongs to N1, this is N2" in cause.reason
+
+
+@simulated()
+async def test_a_replay_installs_only_the_last_value(loop: SimLoop) -> None:
+    """Goal: a start does not decode each version that the log has. Method: write fifty, restart,
+    and count the changes of the cache.
+    """
+    world = World(loop)
+    await world.found(("n1",))
+    for _ in range(50):
+        await world.join("n1")
+    version = world.machines["n1"].cache.nodes.value.version
+    world.kill("n1")
+    nodes = (await world.boot("n1")).cache.nodes
+    await until(lambda: nodes.value.version == version)
+    assert version > 50 and nodes.revision <= 2
