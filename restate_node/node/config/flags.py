@@ -129,15 +129,16 @@ def _parser() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     add = parser.add_argument
+    helps = {key: about.documentation.replace("%", "%%") for key, about, _ in walk(NodeOptions())}
     add("-c", "--config-file", "--config", metavar="FILE", help="TOML file [env: RESTATE_CONFIG]")
     add("--dump-config", action="store_true", help="Print the effective configuration and exit.")
     add("--show-secrets", action="store_true", help="Let --dump-config print keys and tokens.")
     for key in OVERRIDES:
         names = [f"--{key}", *OLDER_NAMES.get(key, ())]
         if key == "roles":
-            add(*names, nargs="*", action="extend", metavar="ROLE", help=_documentation(key))
+            add(*names, nargs="*", action="extend", metavar="ROLE", help=helps[key])
         else:
-            add(*names, dest=_name(key), metavar="VALUE", help=_documentation(key))
+            add(*names, dest=_name(key), metavar="VALUE", help=helps[key])
     add("--production", action="store_true", help="Found no cluster unless auto-provision is set.")
     add("--metadata-store-address", metavar="URL", help="A node to join by, if no other is given.")
     add("--metadata-migration-mode", action="store_true", help="Take only roles of metadata.")
@@ -147,11 +148,6 @@ def _parser() -> argparse.ArgumentParser:
     add("-h", "--help", action="store_true", help="Print this and exit.")
     add("-V", "--version", action="store_true", help="Print the version and exit.")
     return parser
-
-
-def _documentation(key: str) -> str:
-    found = next(about for name, about, _ in walk(NodeOptions()) if name == key)
-    return found.documentation.replace("%", "%%")
 
 
 def _name(key: str) -> str:

@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from restate_node.node.config.restate_keys import FORMER_TABLES, RENAMED
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import walk
+from restate_node.types.options.settings import secrets, walk
 
 
 def kebab(written: str) -> str:
@@ -25,6 +25,12 @@ def kebab(written: str) -> str:
 def known_keys() -> frozenset[str]:
     """The dotted keys of all options."""
     return frozenset(key for key, _, _ in walk(NodeOptions()))
+
+
+@cache
+def secret_keys() -> frozenset[str]:
+    """The dotted keys of the options whose values are never shown."""
+    return frozenset(secrets(NodeOptions()))
 
 
 @cache

@@ -25,7 +25,7 @@ from typing import Any, cast
 from restate_node.node.config import restate_keys
 from restate_node.node.config.errors import CommandLineError, ConfigError
 from restate_node.node.config.flags import Flags, parse_flags
-from restate_node.node.config.keys import known_keys, known_tables, leaves, suggestion
+from restate_node.node.config.keys import known_keys, known_tables, leaves, secret_keys, suggestion
 from restate_node.node.config.resolution import (
     choose_ports,
     follow_limits,
@@ -44,7 +44,6 @@ from restate_node.types.options.settings import (
     Entry,
     Setting,
     mapped,
-    secrets,
     walk,
     without_secrets,
 )
@@ -211,7 +210,7 @@ def _options(given: Mapping[str, Any], sources: _Sources) -> NodeOptions:
 def _value(about: Setting, key: str, raw: Any, optional: bool, sources: _Sources) -> Any:
     if optional and raw in ("", about.unset, about.unset and "infinite"):
         return None
-    is_secret = key in secrets(NodeOptions())
+    is_secret = key in secret_keys()
     if is_secret and raw == HIDDEN:
         raise ConfigError(
             f"{sources.origin(key)}: {key} = {HIDDEN}: --dump-config has hidden this value: "
