@@ -271,7 +271,8 @@ SPLIT: Final = {
     "ctl.commands.nodes": "ctl.commands.nodes",
     "ctl.commands.partitions": "ctl.commands.partitions",
     "ctl.commands.replicated_loglet": "ctl.commands.replicated_loglet",
-    "node.serving.edges": "node.serving.admin_api",
+    "node.serving.edges": "node.serving",
+    "node.serving.metrics": "node.process_setup",
     "roles.admin.controller": "roles.admin.controller",
     "roles.worker.leader": "roles.worker.leader",
     "roles.worker.snapshots": "roles.worker.snapshots",
@@ -407,8 +408,8 @@ def _moved_name(former: str, name: str) -> Any:
     if not name.startswith("_"):
         home = import_module(PACKAGE + SPLIT[former.removeprefix(PACKAGE)])
         inner = [found.name for found in iter_modules(getattr(home, "__path__", []))]
-        if name not in inner:  # Python itself imports a module of that name.
+        if home.__name__ != former or name not in inner:  # Python itself imports such a module.
             for path in [f"{home.__name__}.{each}" for each in inner] or [home.__name__]:
-                if hasattr(module := import_module(path), name):
+                if name in vars(module := import_module(path)):
                     return getattr(module, name)
     raise AttributeError(f"module {former!r} has no attribute {name!r}")

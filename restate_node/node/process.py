@@ -45,9 +45,8 @@ from restate_node.node.reloading.hangups import follow_hangups
 from restate_node.node.reloading.provider_keys import ProviderKeys
 from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
 from restate_node.node.serving.control_audit import ControlAudit
-from restate_node.node.serving.edges import grpc_handlers, node_ctl, pages
+from restate_node.node.serving.edges import METHODS_MODULE, METRICS_MODULE, methods, node_ctl, pages
 from restate_node.node.serving.http_ports import ADMIN_MODULE, admin_server, main_ingress_server
-from restate_node.node.serving.metrics import keep_sampling
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
@@ -177,7 +176,6 @@ async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
         node.tasks, meters, node.live, security, node.ports.memory_bytes, hosting.serving
     )
     security.warn_if_open(node.live)
-    node.tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(meters))
     await serve_fabric_port(
         node, hosting.data_plane, addresses, hosting.sockets, security, watchdog
     )
@@ -278,7 +276,7 @@ async def serve_fabric_port(
     plain = pages(node, handlers, watchdog)
     node.doctor.own.details = partial(read_details, node.live, plain["/metrics"])
     control_plane = ControlPlane(
-        [audit.around(handler) for handler in grpc_handlers(node, handlers)],
+        methods(node, handlers, audit),
         plain,
         sockets.get("fabric"),
         limits,
@@ -331,7 +329,8 @@ async def _serve_clients(node: Node, hosting: Hosting, has_keys: asyncio.Event) 
 
 async def import_late_parts(node: Node) -> None:
     """Do not wait for their first requests: by then, another release may have been installed."""
-    await import_in_thread(GRPC_MODULE)
+    for module in (METHODS_MODULE, GRPC_MODULE, METRICS_MODULE):
+        await import_in_thread(module)
     if node.has_role(Role.ADMIN):
         await import_in_thread(ADMIN_MODULE)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from functools import partial
+from itertools import count
 from typing import Final
 
 import structlog
@@ -20,6 +21,7 @@ from restate_node.runtime.real.host.memory_limit import resident_bytes
 from restate_node.runtime.real.host.open_files import raise_open_files
 from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
 from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
+from restate_node.runtime.summary import WINDOW_S
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.tracing import Tracer
 from restate_node.types import metrics
@@ -75,10 +77,12 @@ def watch_process(
     memory_bytes: int,
     serving: asyncio.Event,
 ) -> LoopWatchdog:
-    """Start to watch the event loop, the memory, the log filter and the certificates."""
+    """Start to watch the event loop, the meters, the memory, the log filter and certificates."""
     watchdog = LoopWatchdog(partial(_report_stall, serving))
     watchdog.start()
     meters.readers.append(partial(_read_process, watchdog))
+    meters.summaries[metrics.LOOP_LAG] = watchdog.lag  # It must age before the first scrape, too.
+    tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(meters))
     tasks.spawn(TaskKind.BACKGROUND, "unused memory", return_unused(memory_bytes // 2))
     if live.options.huge_pages:
         tasks.spawn(TaskKind.BACKGROUND, "huge pages", keep_in_huge_pages(serving))
@@ -87,6 +91,17 @@ def watch_process(
         tasks.spawn(TaskKind.BACKGROUND, "certificates", certificates.refresh())
         live.follow(lambda options: certificates.use(options.tls))
     return watchdog
+
+
+async def keep_sampling(meters: Meters) -> None:
+    """Run the samplers and age the summaries, until cancelled."""
+    for second in count(1):
+        await asyncio.sleep(1)
+        for sample in meters.samplers:
+            sample()
+        if second % WINDOW_S == 0:
+            for summary in meters.summaries.values():
+                summary.age()
 
 
 def _read_process(watchdog: LoopWatchdog) -> Readings:

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from restate_node.node.config.sources import merged
+from restate_node.node.serving.edges import METHODS_MODULE
 
 
 def holds(program: str) -> bool:
@@ -24,9 +25,15 @@ def test_hiding_rich_is_needed_and_harmless() -> None:
     )
 
 
-def test_a_node_starts_without_the_admin_api() -> None:
-    """Goal: an embedded node without a page never loads it. Method: a new interpreter."""
-    assert holds("import restate_node.node.embedded.process; assert 'starlette' not in sys.modules")
+def test_a_node_starts_without_its_late_parts() -> None:
+    """Goal: no start waits for them, and an embedded node without ports never loads them. Method:
+    a new interpreter.
+    """
+    late = {"starlette", "connectrpc", "prometheus_client", METHODS_MODULE}
+    assert holds(
+        "import restate_node.node.embedded.process; "
+        f"found = {late} & set(sys.modules); assert not found, found"
+    )
 
 
 def test_sources_without_a_common_key_need_no_merge() -> None:

@@ -9,7 +9,8 @@ from typing import Any, get_args, get_type_hints
 
 import pytest
 
-from restate_node.node.serving.edges import grpc_handlers, node_ctl
+from restate_node.node.serving.edges import node_ctl
+from restate_node.node.serving.grpc_table import grpc_handlers
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs

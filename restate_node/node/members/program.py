@@ -33,7 +33,6 @@ from restate_node.node.process_setup import open_data_plane, prepare_process, wa
 from restate_node.node.reloading.changes import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.node.serving.ingress_api import ingress_server
-from restate_node.node.serving.metrics import keep_sampling
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.http.server import HttpServer, PortSharing
@@ -84,7 +83,6 @@ async def _serve(inherited: Inheritance, settings: MemberSettings) -> int:
     node = build_node(options, data_plane, memory_bytes)
     member, tasks, meters = _FurtherMember(node), node.tasks, node.ports.meters
     watchdog = watch_process(tasks, meters, node.live, security, memory_bytes, member.serving)
-    tasks.spawn(TaskKind.BACKGROUND, "metrics", keep_sampling(meters))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.request_shutdown, "SIGTERM")
     addresses = {"fabric": ListenAddress(options.bind_ip, options.bind_port)}
     with ExitStack() as resources:

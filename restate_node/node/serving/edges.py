@@ -1,108 +1,31 @@
-"""The servers of a node: gRPC methods and pages on the fabric port.
+"""What the fabric port of a node serves over HTTP: pages and gRPC methods.
 
-The handlers are plain classes of the roles. This module only assigns them to paths, and to the
-methods in the table that `protos/generate.py` writes: `find_tail` serves `FindTail`.
+Only `/health` is there from the start. The metrics and the methods are `Late`.
 """
 
 from __future__ import annotations
 
-import asyncio
-import re
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from functools import partial
-from typing import Any, Final, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import Final
 
-from restate_node.node.diagnosing.service import DiagnosisService
 from restate_node.node.node import Node
-from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
-from restate_node.node.schedules import schedule_control
-from restate_node.node.serving.metrics import registry_of
+from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
-from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
-from restate_node.roles.admin.grpc.deployment_service import DeploymentService
-from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
-from restate_node.roles.admin.grpc.invocation_service import InvocationService
-from restate_node.roles.admin.grpc.log_reading import LogReading
-from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
-from restate_node.roles.admin.grpc.repair_service import RepairService
-from restate_node.roles.admin.grpc.retirement_service import RetirementService
-from restate_node.roles.admin.grpc.schedule_service import ScheduleService
-from restate_node.roles.admin.sql.query_service import QueryService
-from restate_node.roles.log_server.control_plane import LogServerSvc
-from restate_node.roles.metadata_server.control_plane import (
-    MetadataProxyHandlers,
-    MetadataServerHandlers,
-)
-from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
-from restate_node.roles.worker.backup.control_plane import BackupSvc, reported
-from restate_node.roles.worker.comparison.control_plane import IntegritySvc
-from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
 from restate_node.runtime.ports import Disk
 from restate_node.runtime.real.control_plane.handlers import (
-    TIMEOUT_MS_DEFAULT,
     AnyHandler,
     Page,
     PageHandler,
-    StreamHandler,
-    UnaryHandler,
 )
-from restate_node.runtime.real.control_plane.metrics import joined_metrics, metrics_page
 from restate_node.runtime.real.disk import RealDisk
+from restate_node.runtime.real.late import Late
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
 from restate_node.runtime.real.rocksdb.store import RocksStore
-from restate_node.types.decision_events import DecisionEvent
-from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
-from restate_node.types.messages.backups import RestoreOrder
-from restate_node.types.messages.grpc_methods import StreamMethod
-from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.nodes import Role
-from restate_node.wire.pb.backup_pb2 import Report, RestoreRequest
-from restate_node.wire.pb.methods import BackupSvc as BackupMethods
-from restate_node.wire.pb.methods import (
-    ClusterCtrlSvc,
-    DeploymentsSvc,
-    DiagnosisSvc,
-    InvocationsSvc,
-    MetadataProxySvc,
-    MetadataServerSvc,
-    NodeCtlSvc,
-    OperatorSvc,
-    SchedulesSvc,
-)
-from restate_node.wire.pb.methods import IntegritySvc as IntegrityMethods
-from restate_node.wire.pb.methods import LogServerSvc as LogServerMethods
 
-Handlers = TypeVar("Handlers")
-
-LONG_TIMEOUT_MS: Final = 60 * 60 * 1000
-"""The maximum of `restatectl --request-timeout`. The client decides how long it waits."""
-BACKUP_TIMEOUT_MS: Final = 7 * 24 * 60 * 60 * 1000
-TIMEOUTS_MS: Final[Mapping[object, int]] = {
-    NodeCtlSvc.TriggerCompaction: 30 * 60 * 1000,
-    ClusterCtrlSvc.CreatePartitionSnapshot: LONG_TIMEOUT_MS,
-    OperatorSvc.ListSnapshots: LONG_TIMEOUT_MS,
-    # Longer than the limit of a query, so that the client gets the error of the query.
-    ClusterCtrlSvc.Query: 90_000,
-    InvocationsSvc.Query: 90_000,
-    DeploymentsSvc.Check: LONG_TIMEOUT_MS,
-    DeploymentsSvc.Move: LONG_TIMEOUT_MS,
-    DeploymentsSvc.Point: LONG_TIMEOUT_MS,
-    DeploymentsSvc.List: LONG_TIMEOUT_MS,
-    DeploymentsSvc.Export: LONG_TIMEOUT_MS,
-    InvocationsSvc.Act: LONG_TIMEOUT_MS,
-    # For one snapshot or partition. The client sees the progress, and can disconnect.
-    OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
-    IntegrityMethods.VerifyPartition: 24 * 60 * 60 * 1000,
-    IntegrityMethods.RebuildReplica: 24 * 60 * 60 * 1000,
-    BackupMethods.ListBackup: LONG_TIMEOUT_MS,
-    BackupMethods.CreateBackup: BACKUP_TIMEOUT_MS,
-    BackupMethods.VerifyBackup: BACKUP_TIMEOUT_MS,
-    BackupMethods.DrillBackup: BACKUP_TIMEOUT_MS,
-    BackupMethods.ReclaimBackup: LONG_TIMEOUT_MS,
-    BackupMethods.ExpireBackup: BACKUP_TIMEOUT_MS,
-}
+METRICS_MODULE: Final = "restate_node.node.serving.metrics"
+METHODS_MODULE: Final = "restate_node.node.serving.grpc_table"
 
 
 def node_ctl(node: Node, bound: Sequence[NamedAddress]) -> NodeCtl:
@@ -124,61 +47,6 @@ def _open_stores(disk: Disk) -> Mapping[str, RocksStore]:
     return disk.open_stores() if isinstance(disk, RealDisk) else {}
 
 
-def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, PageHandler]:
-    """Plain HTTP on the fabric port."""
-    render_metrics = metrics_page(registry_of(node, watchdog))
-    stores = RocksMetrics(node.ports.disk)
-    node.ports.meters.readers.append(stores.read)
-
-    async def health() -> Page:
-        status = 200 if node.disk_watch.has_room else 503
-        return Page(status, "application/json", handlers.health_json())
-
-    async def metrics() -> Page:
-        await stores.refresh()
-        if node.members is None:
-            return await render_metrics()
-        own, further = await asyncio.gather(render_metrics(), node.members.metrics())
-        return await joined_metrics(own, further)
-
-    return {"/health": health, "/metrics": metrics}
-
-
-def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
-    """A handler for each method that this node's roles serve; other methods are UNIMPLEMENTED."""
-    rows = _serve(NodeCtlSvc, handlers)
-    rows += _serve(DiagnosisSvc, DiagnosisService(node.doctor))
-    rows += _serve(MetadataProxySvc, MetadataProxyHandlers(node.client))
-    rows += _serve(OperatorSvc, _operator(node))
-    rows += _late(OperatorSvc, RepairService, lambda: _log_server(node).repairs)
-    restore = partial(_call, _restore, lambda: node)
-    rows.append(StreamHandler(BackupMethods.Restore, restore, BACKUP_TIMEOUT_MS))
-    rows += _late(
-        OperatorSvc, LogReading, lambda: LogReading(_running(node).log.bifrost, node.cache)
-    )
-    if node.has_role(Role.WORKER):
-        rows += _late(BackupMethods, BackupSvc, lambda: _backup(node))
-        rows += _late(OperatorSvc, SnapshotsSvc, lambda: _snapshots(node))
-        rows += _late(IntegrityMethods, IntegritySvc, lambda: _integrity(node))
-    if node.has_role(Role.LOG_SERVER):
-        rows += _late(
-            LogServerMethods, LogServerSvc, lambda: LogServerSvc(_log_server(node).server)
-        )
-    if node.metadata_server is not None:
-        rows += _serve(MetadataServerSvc, MetadataServerHandlers(node.metadata_server))
-        recovery = RecoveryHandlers(node.metadata_server)
-        rows.append(UnaryHandler(OperatorSvc.RecoverMetadata, recovery.recover))
-    if node.has_role(Role.ADMIN):
-        rows += _late(ClusterCtrlSvc, ClusterCtrl, lambda: _admin(node).cluster_ctrl)
-        rows += _late(ClusterCtrlSvc, QueryService, lambda: _admin(node).query_service)
-        rows += _late(OperatorSvc, RetirementService, lambda: _admin(node).retirements)
-        rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
-        rows += _late(DeploymentsSvc, DeploymentService, lambda: _deployments(node))
-        rows += _late(InvocationsSvc, InvocationService, lambda: _invocations(node))
-        rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
-    return rows
-
-
 def _advertised(node: Node) -> list[NamedAddress]:
     address = str(node.options.advertised_address)
     addresses = [NamedAddress("message-fabric-server", address, AddressKind.HTTP)]
@@ -191,117 +59,33 @@ def _advertised(node: Node) -> list[NamedAddress]:
     return addresses
 
 
-def _operator(node: Node) -> OperatorHandlers:
-    """The methods that our `restatectl` calls beyond Restate's interface."""
+def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, PageHandler]:
+    """Plain HTTP on the fabric port."""
 
-    def alive() -> frozenset[GenerationalNodeId]:
-        return _running(node).membership.alive.value
+    def build_metrics() -> PageHandler:
+        from restate_node.node.serving.metrics import page_of
 
-    def log_events(log: LogId) -> Iterable[DecisionEvent]:
-        return () if node.running is None else node.running.log.improvement.events_of(log)
+        return page_of(node, watchdog)
 
-    def partition_events(partition: PartitionId) -> Iterable[DecisionEvent]:
-        admin = node.running and node.running.admin
-        return () if admin is None else admin.controller.events_of(partition)
+    late_metrics = Late(METRICS_MODULE, build_metrics)
 
-    sources = OperatorSources(
-        alive, log_events, partition_events, lambda: _running(node).membership.states
-    )
-    return OperatorHandlers(node.cache, node.client, sources)
+    async def health() -> Page:
+        status = 200 if node.disk_watch.has_room else 503
+        return Page(status, "application/json", handlers.health_json())
 
+    async def metrics() -> Page:
+        render = await late_metrics.get()
+        return await render()
 
-def _running(node: Node) -> RunningNode:
-    if node.running is None:
-        raise GrpcError(StatusCode.UNAVAILABLE, "the node is starting up")
-    return node.running
+    return {"/health": health, "/metrics": metrics}
 
 
-def _admin(node: Node) -> AdminParts:
-    admin = _running(node).admin
-    assert admin is not None, "only an admin node serves this"
-    return admin
+def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Late[Sequence[AnyHandler]]:
+    """gRPC on the fabric port."""
 
+    def build() -> Sequence[AnyHandler]:
+        from restate_node.node.serving.grpc_table import grpc_handlers
 
-def _log_server(node: Node) -> LogServerParts:
-    if not node.has_role(Role.LOG_SERVER):
-        text = "this node does not have the role log-server: choose one that has it"
-        raise GrpcError(StatusCode.FAILED_PRECONDITION, text)
-    log_server = _running(node).log_server
-    assert log_server is not None, "the node has the role"
-    return log_server
+        return [audit.around(handler) for handler in grpc_handlers(node, handlers)]
 
-
-def _snapshots(node: Node) -> SnapshotsSvc:
-    worker = _running(node).worker
-    assert worker is not None, "only a worker serves this"
-    return SnapshotsSvc(worker.snapshots, node.tasks)
-
-
-def _backup(node: Node) -> BackupSvc:
-    worker = _running(node).worker
-    if worker is None or worker.backup is None:
-        raise GrpcError(StatusCode.ABORTED, "no backup is configured: set backup.destination")
-    return BackupSvc(worker.backup)
-
-
-def _restore(node: Node, request: RestoreRequest) -> AsyncIterator[Report]:
-    order = RestoreOrder(
-        request.source,
-        request.to_ms if request.HasField("to_ms") else None,
-        request.num_partitions if request.HasField("num_partitions") else None,
-        request.replication or None,
-        request.dry_run,
-        request.history or None,
-    )
-    return reported(node.tasks, partial(node.restorer.restore, order))
-
-
-def _integrity(node: Node) -> IntegritySvc:
-    worker = _running(node).worker
-    assert worker is not None, "only a worker serves this"
-    return IntegritySvc(worker.partitions.processor, node.tasks)
-
-
-def _reasons(node: Node) -> InvocationReasons:
-    return InvocationReasons(_running(node).calls, node.cache.schema)
-
-
-def _deployments(node: Node) -> DeploymentService:
-    from restate_node.node.serving.admin_api import deployment_service  # not before it is needed
-
-    _running(node)
-    return deployment_service(node)
-
-
-def _invocations(node: Node) -> InvocationService:
-    from restate_node.node.serving.admin_api import invocation_service  # not before it is needed
-
-    _running(node)
-    return invocation_service(node)
-
-
-def _schedules(node: Node) -> ScheduleService:
-    _running(node)
-    return ScheduleService(schedule_control(node, node.ports.stream()))
-
-
-def _serve(service: type, handlers: object) -> list[AnyHandler]:
-    return _late(service, type(handlers), lambda: handlers)
-
-
-def _late(service: type, kind: type[Handlers], find: Callable[[], Handlers]) -> list[AnyHandler]:
-    """Serve the methods of `service` that the class `kind` has. `find` returns its instance, or
-    raises UNAVAILABLE while the node starts.
-    """
-    rows: list[AnyHandler] = []
-    for name, method in vars(service).items():
-        handle = getattr(kind, re.sub(r"\B(?=[A-Z])", "_", name).lower(), None)
-        if handle is not None and not name.startswith("_"):
-            timeout_ms = TIMEOUTS_MS.get(method, TIMEOUT_MS_DEFAULT)
-            row: Any = StreamHandler if isinstance(method, StreamMethod) else UnaryHandler
-            rows.append(row(method, partial(_call, handle, find), timeout_ms))
-    return rows
-
-
-def _call(handle: Callable[..., Any], find: Callable[[], object], request: object) -> Any:
-    return handle(find(), request)
+    return Late(METHODS_MODULE, build)

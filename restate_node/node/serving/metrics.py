@@ -12,7 +12,6 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import count
 from typing import TypeAlias
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -20,10 +19,13 @@ from prometheus_client.core import Metric as Family
 from prometheus_client.registry import Collector
 
 from restate_node.node.node import Node
-from restate_node.runtime.meters import Meters, Readings
+from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import Disk, StoreError
+from restate_node.runtime.real.control_plane.handlers import Page, PageHandler
+from restate_node.runtime.real.control_plane.metrics import joined_metrics, metrics_page
 from restate_node.runtime.real.loop import LoopWatchdog
-from restate_node.runtime.summary import WINDOW_S, Distribution, Summary
+from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
+from restate_node.runtime.summary import Distribution, Summary
 from restate_node.types import metrics
 from restate_node.types.hosts import host_of
 from restate_node.types.messages.gossip import NodeLiveness
@@ -31,6 +33,22 @@ from restate_node.types.metric import QUANTILES, Metric, MetricKind
 
 _Rows: TypeAlias = dict[tuple[str | int, ...], float | Distribution | Summary]
 """The series of a metric, by the values of their labels."""
+
+
+def page_of(node: Node, watchdog: LoopWatchdog) -> PageHandler:
+    """The page `/metrics`. That of a first member includes the further members."""
+    render = metrics_page(registry_of(node, watchdog))
+    stores = RocksMetrics(node.ports.disk)
+    node.ports.meters.readers.append(stores.read)
+
+    async def page() -> Page:
+        await stores.refresh()
+        if node.members is None:
+            return await render()
+        own, further = await asyncio.gather(render(), node.members.metrics())
+        return await joined_metrics(own, further)
+
+    return page
 
 
 def registry_of(node: Node, watchdog: LoopWatchdog) -> CollectorRegistry:
@@ -42,17 +60,6 @@ def registry_of(node: Node, watchdog: LoopWatchdog) -> CollectorRegistry:
     is_further = host_of(name) != name
     registry.register(_MemberProcess(name) if is_further else ProcessCollector(registry=None))
     return registry
-
-
-async def keep_sampling(meters: Meters) -> None:
-    """Run the samplers and age the summaries, until cancelled."""
-    for second in count(1):
-        await asyncio.sleep(1)
-        for sample in meters.samplers:
-            sample()
-        if second % WINDOW_S == 0:
-            for summary in meters.summaries.values():
-                summary.age()
 
 
 class _MemberProcess(Collector):

@@ -18,7 +18,8 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from restate_node.node.serving.edges import grpc_handlers, node_ctl
+from restate_node.node.serving.edges import node_ctl
+from restate_node.node.serving.grpc_table import grpc_handlers
 from restate_node.sim.world import NodeLife, World
 from restate_node.types.messages.grpc_methods import Request, Response, UnaryMethod
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode

@@ -23,7 +23,7 @@ import structlog
 
 from restate_node.runtime.asgi import Headers, Message, Receive, Scope, Send
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
-from restate_node.runtime.real.late import LateApplication
+from restate_node.runtime.real.late import Late, LateApplication
 from restate_node.types.messages.grpc_methods import COMMAND_HEADER, USER_HEADER
 from restate_node.types.messages.grpc_status import StatusCode
 
@@ -66,16 +66,15 @@ class Application:
 
     def __init__(
         self,
-        handlers: Sequence[AnyHandler],
+        handlers: Sequence[AnyHandler] | Late[Sequence[AnyHandler]],
         pages: Mapping[str, PageHandler],
         *,
         message_bytes_max: int,
         body_timeout_ms: int,
         is_admitted: IsAdmitted | None = None,
     ) -> None:
-        self._handlers = {handler.method.path: handler for handler in handlers}
-        if len(self._handlers) != len(handlers):
-            raise ValueError("two handlers have the same path: remove one")
+        self._late = handlers if isinstance(handlers, Late) else None
+        self._handlers = {} if isinstance(handlers, Late) else _by_path(handlers)
         self._pages = dict(pages)
         self._endpoints = LateApplication(GRPC_MODULE, partial(self._grpc, message_bytes_max))
         self._body_timeout_s = body_timeout_ms / 1000
@@ -95,11 +94,16 @@ class Application:
             await self._refuse(scope, send)
         elif not is_grpc(scope):
             await answer_page(send, await self._page(path, scope["method"]))
-        elif path in self._handlers:
+        elif await self._serves(path):
             call = _GrpcCall(receive, send, self._body_timeout_s)
             await self._endpoints(scope, call.receive, call.send)
         else:
             await answer_status(send, StatusCode.UNIMPLEMENTED, f"unknown method {path}")
+
+    async def _serves(self, path: str) -> bool:
+        if self._late is not None and not self._handlers:
+            self._handlers |= _by_path(await self._late.get())
+        return path in self._handlers
 
     def _grpc(self, message_bytes_max: int) -> Any:
         from restate_node.runtime.real.control_plane.endpoints import GrpcEndpoints
@@ -128,6 +132,13 @@ class Application:
         except Exception as error:
             logger.error("control plane page failed", path=path, reason=repr(error))
             return Page(500, TEXT, b"internal error: see the log of this node\n")
+
+
+def _by_path(handlers: Sequence[AnyHandler]) -> dict[str, AnyHandler]:
+    table = {handler.method.path: handler for handler in handlers}
+    if len(table) != len(handlers):
+        raise ValueError("two handlers have the same path: remove one")
+    return table
 
 
 def _caller(scope: Scope) -> RequestSender:

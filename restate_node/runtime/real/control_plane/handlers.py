@@ -1,7 +1,7 @@
 """What a node offers on its control plane: handlers of gRPC methods and a few plain HTTP pages.
 
-`node/serving/edges.py` builds the table, `ControlPlane` serves it. This module knows messages but
-no server, so that a table can be built without one.
+`node/serving/grpc_table.py` builds the table, `ControlPlane` serves it. This module knows
+messages but no server, so that a table can be built without one.
 
 A handler gets the decoded request and returns a response, or raises `GrpcError`. It runs on the
 loop and is cancelled when the client hangs up or the time is over: a change that must not stop

@@ -17,6 +17,7 @@ from restate_node.runtime.real.control_plane.application import (
 )
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
+from restate_node.runtime.real.late import Late
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +66,7 @@ class ControlPlane(HttpServer):
 
     def __init__(
         self,
-        handlers: Sequence[AnyHandler],
+        handlers: Sequence[AnyHandler] | Late[Sequence[AnyHandler]],
         pages: Mapping[str, PageHandler],
         socket_path: Path | None,
         options: ControlPlaneOptions | None = None,
