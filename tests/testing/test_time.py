@@ -175,6 +175,7 @@ async def test_expired_results_delay_no_timer(
     """Goal: a leader goes on after timers whose records have no effect. How: more results expire
     than it reads at a time, and a sleep ends just after them.
     """
+    monkeypatch.setattr(timers, "FIRST_ROWS", 1)
     monkeypatch.setattr(timers, "ROWS_MAX", 1)
     service = sdk.VirtualObject("Short", idempotency_retention=timedelta(seconds=1))
 

@@ -18,9 +18,10 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.protocol.partition.timer_table import first_timers
+from restate_node.protocol.partition.timer_table import Timer, first_timers
 from restate_node.roles.worker.leader.schedules import Schedules
 from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.leader.timer_window import TimerWindow
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
@@ -30,8 +31,8 @@ from restate_node.types.wal import FireTimer
 
 FIRST_ROWS: Final = 8
 """Most scans find few due timers, and a rate limit causes a hundred scans a second."""
-ROWS_MAX: Final = 32
-"""Also the limit for timers on their way: a new call waits behind them in the log."""
+ROWS_MAX: Final = 64
+"""Also the limit for timers on their way, if the node's `TimerWindow` has room for them."""
 STEPS_MAX: Final = 16
 """Steps of schedules in one scan. Each takes up to a millisecond."""
 SLEEP_MAX_S: Final = 10.0
@@ -50,7 +51,9 @@ class Timers:
         clock: Clock,
         schedules: Schedules,
         is_held: Watch[bool],
+        window: TimerWindow,
     ) -> None:
+        self._window = window
         self._is_held = is_held
         self._schedules = schedules
         self._store = store
@@ -83,24 +86,40 @@ class Timers:
 
     async def run(self) -> None:
         """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
-        while True:
-            if self._is_held.value:
-                await self._is_held.until(lambda is_held: not is_held)
-            self._look.clear()
-            pause_s = self._propose_due()
-            try:
-                async with asyncio.timeout(pause_s):
-                    await self._look.wait()
-            except TimeoutError:
-                pass
+        try:
+            while True:
+                await self._scan_and_wait()
+        finally:
+            self._window.leave(self)
+
+    async def _scan_and_wait(self) -> None:
+        if self._is_held.value:
+            await self._is_held.until(lambda is_held: not is_held)
+        self._look.clear()
+        pause_s = self._propose_due()
+        try:
+            async with asyncio.timeout(pause_s):
+                await self._look.wait()
+        except TimeoutError:
+            pass
+
+    def _scan(self, now_ms: int) -> list[Timer]:
+        """The first timers, as many as may be on their way. Forgets those that were applied."""
+        rows = FIRST_ROWS
+        timers = first_timers(self._store, rows)
+        if len(timers) == rows and timers[-1].at_ms <= now_ms:
+            rows = min(ROWS_MAX, self._window.share_of(self))
+        else:
+            self._window.leave(self)
+        if (read := max(rows, len(self._proposed))) > FIRST_ROWS:  # The share may have shrunk.
+            timers = first_timers(self._store, read)
+        self._proposed &= {timer.key for timer in timers}
+        return timers[:rows]
 
     def _propose_due(self) -> float | None:
         """Propose the due timers. Returns how long to wait, or None if no timer is left."""
         now_ms = self._clock.unix_ms()
-        timers = first_timers(self._store, FIRST_ROWS)
-        if timers and timers[-1].at_ms <= now_ms:
-            timers = first_timers(self._store, ROWS_MAX)
-        self._proposed &= {timer.key for timer in timers}
+        timers = self._scan(now_ms)
         self._next_ms = None
         self._is_late = bool(timers) and timers[0].at_ms <= now_ms
         steps = 0

@@ -92,7 +92,14 @@ class LeaderWork:
         self._services = services = context.services
         self._loop = asyncio.get_running_loop()
         self._schedules = Schedules(store, term, services)
-        self._timers = Timers(store, term, context.clock, self._schedules, services.slots.is_held)
+        self._timers = Timers(
+            store,
+            term,
+            context.clock,
+            self._schedules,
+            services.slots.is_held,
+            context.timer_window,
+        )
         self.outbox = Outbox(
             partition, store, term, context.log, services.partition_table, services.memory.pieces
         )

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from restate_node.roles.worker.invoker.attempt import REPORT_ENTRIES_MAX
 from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
+from restate_node.roles.worker.leader.timer_window import NODE_TIMERS_MAX, SHARE_MIN, TimerWindow
 from restate_node.roles.worker.leader.timers import ROWS_MAX
 from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -23,6 +24,8 @@ from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.ids import Version
+from restate_node.types.wal import Envelope, FireTimer
+from restate_node.wire.wal import decode_record
 from tests.roles.worker.invocation_playground import Playground, ended, now_ms, submit
 from tests.roles.worker.worker_world import P0, World, run
 
@@ -93,15 +96,27 @@ def test_attempts_wait_until_their_reports_are_applied(
     run(main)
 
 
-def test_few_timers_are_on_their_way() -> None:
-    """Goal: a new call finds few records before it, and all timers fire. Method: many are due at
-    once, while the store takes nothing.
+@pytest.mark.parametrize(("others", "limit"), [(0, ROWS_MAX), (3, 32), (23, SHARE_MIN)])
+def test_few_timers_are_on_their_way(
+    others: int, limit: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a new call finds few records before it, and each timer fires once. Method: many are due
+    at once, here and in other partitions, while the store takes nothing. Then the share shrinks.
     """
+    windows: list[TimerWindow] = []
+    share_of = TimerWindow.share_of
+
+    def share_beside_others(window: TimerWindow, owner: object) -> int:
+        windows.append(window)
+        for other in range(others):
+            share_of(window, other)
+        return share_of(window, owner)
 
     async def answer(_: Conversation) -> bytes:
         return b"done"
 
     async def main(world: World) -> None:
+        nonlocal others
         play = Playground(world, {"A/answer": answer})
         (worker,) = await world.add_workers(1)
         await world.elect(worker)
@@ -111,12 +126,22 @@ def test_few_timers_are_on_their_way() -> None:
             await submit(worker, call, wait=False)
         with nothing_is_applied():
             await asyncio.sleep(61)
-            unapplied = len(world.log.records) - worker.manager.stores()[P0].applied
-        assert ROWS_MAX <= unapplied < 64
+            assert fired_timers(world) == limit
+            others = 23
         for call in calls:
             assert (await ended(worker, call.id)).outcome == Success(b"done")
+        assert fired_timers(world) == len(calls)
+        for other in range(others):
+            windows[0].leave(other)
+        assert share_of(windows[0], "the only backlog") == NODE_TIMERS_MAX
 
+    monkeypatch.setattr(TimerWindow, "share_of", share_beside_others)
     run(main)
+
+
+def fired_timers(world: World) -> int:
+    records = (decode_record(memoryview(record)) for record in world.log.records)
+    return sum(isinstance(one, Envelope) and type(one.command) is FireTimer for one in records)
 
 
 async def test_a_backlog_begins_over_many_turns() -> None:
