@@ -192,7 +192,10 @@ def _build(shape: _Manifest) -> Steps[Manifest]:
             f"version '{least}', max protocol version '{most}'"
         )
     if len(shape.services) > SERVICES_MAX:
-        raise BadManifest(f"{len(shape.services)} services; at most {SERVICES_MAX} are possible")
+        raise BadManifest(
+            f"{len(shape.services)} services; at most {SERVICES_MAX} are possible: "
+            "divide them among several deployments"
+        )
     numbered = enumerate(shape.services, 1)
     listed = yield from mapped(_parse_service, numbered, lambda _, service: service.weight)
     services = {service.name: service for service in listed}
@@ -207,7 +210,10 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
     number, text = numbered
     shape = _decode(text, _Service, f"service {number} of the endpoint manifest")
     if len(shape.handlers) > HANDLERS_MAX:
-        raise BadManifest(f"service {shape.name} has more than {HANDLERS_MAX} handlers")
+        raise BadManifest(
+            f"service {shape.name} has more than {HANDLERS_MAX} handlers: "
+            "divide them among several services"
+        )
     kind = ServiceType(shape.ty.lower())
     default_kind = _default_kind(kind, shape.handlers)
     handlers = {

@@ -24,7 +24,14 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.ids import Version
-from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, Manifest, parse_manifest
+from restate_node.wire.endpoint_manifest import (
+    ACCEPT,
+    HANDLERS_MAX,
+    SERVICES_MAX,
+    BadManifest,
+    Manifest,
+    parse_manifest,
+)
 from restate_node.wire.schema import decode_schema, encode_schema
 from restate_node.wire.storage_codec import encode_shape
 
@@ -233,6 +240,8 @@ def test_state_that_is_sent_with_a_call(
             "it's a WORKFLOW",
         ),
         ([], "Expected"),
+        (manifest(*[service()] * (SERVICES_MAX + 1)), "at most 10000 .* several deployments"),
+        (manifest(service(*[{"name": "h"}] * (HANDLERS_MAX + 1))), "10000 .* several services"),
     ],
 )
 def test_what_is_refused(content: Any, reason: str) -> None:

@@ -134,6 +134,8 @@ async def _ask(transport: ServiceTransport, address: EndpointAddress, head: Requ
         code, hint = "META0003", ""
         if error.cause is FailureCause.PROTOCOL and not is_arn(address.uri):
             code, hint = _other_version(address)
+        elif error.cause is FailureCause.TOO_LARGE:
+            hint = "; divide the services among several deployments"
         raise DiscoveryFailed(code, f"error when calling {error}{hint}") from None
     except TimeoutError:
         uri = without_credentials(address.uri)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from restate_node.roles.admin.discovery import MANIFEST_BYTES_MAX
 from restate_node.runtime.services import FailureCause, HttpVersion
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.types.metadata_kv import VALUE_BYTES_MAX, VersionedValue
@@ -312,6 +313,15 @@ async def test_full_registry(bench: Bench) -> None:
     assert re.search(r"full.*Remove deployments", reply.refused(507))
     assert (await bench.call("DELETE", f"/deployments/{first}?force=true")).status == 202
     assert (await bench.post("/deployments", uri=uris[3])).status == 201
+
+
+async def test_manifest_that_is_too_large(bench: Bench) -> None:
+    """Goal: the refusal names the limit and the remedy. Method: one long description."""
+    bench.endpoints.manifests[URI] = manifest(service("S", documentation="x" * MANIFEST_BYTES_MAX))
+    reply = await bench.post("/deployments", uri=URI)
+    assert re.search(
+        f"{MANIFEST_BYTES_MAX} bytes.*several deployments", reply.refused(500, "META0003")
+    )
 
 
 async def test_deployment_that_is_none(bench: Bench) -> None:
