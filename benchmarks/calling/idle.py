@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from benchmarks.common.processes import processor_seconds, resident_bytes
 
-SETTLE_S = 3.0
 MEGABYTE = 1_000_000
 
 
@@ -20,8 +19,8 @@ class Idle:
 
 
 async def measure_idle(process_ids: list[int], seconds: float) -> Idle:
-    """Wait until the start is over, then watch."""
-    await asyncio.sleep(SETTLE_S)
+    """Watch for so long, after a pause of the same length for the work of the start."""
+    await asyncio.sleep(seconds)
     before = [processor_seconds([process_id]) for process_id in process_ids]
     await asyncio.sleep(seconds)
     used = [
