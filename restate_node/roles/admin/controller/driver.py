@@ -20,7 +20,8 @@ detector declares nodes dead.
 Invariants: when nothing changes, the controller writes nothing and sends nothing; every decision
 that took effect is logged and kept in `events` with its reason.
 
-Driven by its own task, woken by the watches of the cache, the failure detector and the collector.
+Driven by its own task, woken by the watches of the cache, the failure detector and the collector. A
+second task finds the changes that operators have made to epoch metadata.
 """
 
 from __future__ import annotations
@@ -168,7 +169,6 @@ class Controller:
         self._living: frozenset[PlainNodeId] = frozenset()
         self._living_since = 0.0
         self._reports: dict[GenerationalNodeId, _Report] = {}
-        self._reread_at = 0.0
         self._read_outdated_at = 0.0
         self._hurry_until = 0.0
         self._hurried_at = 0.0
@@ -185,8 +185,9 @@ class Controller:
         self.events: deque[ControllerEvent] = deque(maxlen=DECISION_EVENTS_MAX)
 
     def start(self, tasks: TaskCenter) -> None:
-        """Start the task, which acts only while this node is the controller."""
+        """Start the tasks, which act only while this node is the controller."""
         tasks.spawn(TaskKind.ADMIN, "controller", self._run())
+        tasks.spawn(TaskKind.ADMIN, "epoch metadata", self._reread())
 
     async def resync(self, partitions: Collection[PartitionId]) -> None:
         """Read the epoch metadata that an operator changed. Raises NotController,
@@ -244,7 +245,6 @@ class Controller:
 
     def _begin(self) -> None:
         now = self._clock.monotonic()
-        self._reread_at = now + REREAD_S
         self._hurry_until = now + HURRY_S
         self._hear_until = now + HEAR_ALL_S
         self._found_until = now + FOUND_WITHIN_S
@@ -283,7 +283,7 @@ class Controller:
             return
         placements = self._decide()
         written = await self._epochs.commit(placements, self._record)
-        if await self._read_again() or written:
+        if await self._read_outdated() or written:
             self._again.touch()
 
     def _decide(self) -> list[Placement]:
@@ -310,13 +310,23 @@ class Controller:
         self._warn_of_homeless(unplaceable(view))
         return placements
 
-    async def _read_again(self) -> bool:
-        """Read epoch metadata that is outdated, and all of it every `REREAD_S`."""
+    async def _reread(self) -> None:
+        """Read all epoch metadata in rounds, until cancelled. No decision waits for a round: with
+        many partitions and a slow store it takes minutes.
+        """
+        while True:
+            await asyncio.sleep(REREAD_S)
+            table = self._metadata.partition_table.value.partitions
+            try:
+                if self.is_controller and await self._epochs.read(table):
+                    self._again.touch()
+            except MetadataError as error:
+                logger.info("controller waiting for the metadata store", reason=str(error))
+
+    async def _read_outdated(self) -> bool:
+        """Read the epoch metadata that is known to be outdated. True if anything is new."""
         now = self._clock.monotonic()
         table = self._metadata.partition_table.value.partitions
-        if now >= self._reread_at:
-            self._reread_at = now + REREAD_S
-            return await self._epochs.read(list(table))
         outdated = self._epochs.outdated.union(self._reported_newer()).intersection(table)
         if not outdated or now - self._read_outdated_at < OUTDATED_READ_S:
             return False

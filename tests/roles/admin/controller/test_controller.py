@@ -8,7 +8,7 @@ from functools import partial
 
 from restate_node.fabric.router import Reply
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
-from restate_node.roles.admin.controller.driver import Controller, NotController
+from restate_node.roles.admin.controller.driver import REREAD_S, Controller, NotController
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
 from restate_node.types.messages.fabric import Peer
@@ -131,6 +131,14 @@ class Cluster:
         self.world.kill(node)
         self.liveness.set(life(node, generation), Believed.DEAD)
 
+    def pin(self, partition: PartitionId, node: int) -> None:
+        """Write to the store that this node should lead, as an operator does."""
+        key = epoch_metadata_key(partition)
+        metadata = decode_epoch_metadata(self.store.values[key].data)
+        pinned = metadata.with_leadership_policy(LeadershipPolicy(NodeAffinity(PlainNodeId(node))))
+        blob = encode_epoch_metadata(pinned, partition)
+        self.store.values[key] = VersionedValue(pinned.version, blob)
+
     def leaders(self) -> dict[int, list[int]]:
         found: dict[int, list[int]] = {}
         for node, worker in sorted(self.workers.items()):
@@ -244,6 +252,20 @@ async def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later(loop: 
     await until(lambda: all(cluster.replicas(p) == moved for p in range(6)), 9)
 
 
+@simulated(2)
+async def test_leaders_move_while_all_epochs_are_read(loop: SimLoop) -> None:
+    """Goal: a slow store delays no failover. Method: kill a node during a regular round of reads,
+    each of which waits for a timeout.
+    """
+    cluster = started(loop, 3, 240, 2)
+    await until(lambda: cluster.is_led(240, {1, 2, 3}), 2.0)
+    await asyncio.sleep(REREAD_S - 1 - loop.time())
+    cluster.store.available = False
+    await asyncio.sleep(2.2)
+    await cluster.kill(3)
+    await until(lambda: cluster.is_led(240, {1, 2}), 0.5)
+
+
 @simulated(3)
 async def test_node_that_returns_soon_finds_its_replicas(loop: SimLoop) -> None:
     """Goal: a restart copies nothing, and the new process gets its partitions. Method: restart node
@@ -350,12 +372,7 @@ async def test_pinned_leader_moves_after_resync(loop: SimLoop) -> None:
     await until(lambda: cluster.is_led(1, {1, 2}), 1.0)
     await until(lambda: loop.time() > 2, 3)
     other = 3 - cluster.leaders()[0][0]
-    key = epoch_metadata_key(PartitionId(0))
-    metadata = decode_epoch_metadata(cluster.store.values[key].data)
-    policy = LeadershipPolicy(NodeAffinity(PlainNodeId(other)))
-    pinned = metadata.with_leadership_policy(policy)
-    blob = encode_epoch_metadata(pinned, PartitionId(0))
-    cluster.store.values[key] = VersionedValue(pinned.version, blob)
+    cluster.pin(PartitionId(0), other)
     await cluster.controllers[1].resync([PartitionId(0), PartitionId(77)])
     await until(lambda: cluster.leaders() == {0: [other]}, 1.0)
     try:
@@ -364,6 +381,20 @@ async def test_pinned_leader_moves_after_resync(loop: SimLoop) -> None:
         assert str(error) == "Not the cluster controller leader"
     else:
         raise AssertionError("only the controller may be instructed")
+
+
+@simulated(7)
+async def test_pinned_leader_moves_without_resync(loop: SimLoop) -> None:
+    """Goal: the controller finds an operator's change by itself, also after a round that failed."""
+    cluster = started(loop, 2, 1, 2)
+    await until(lambda: cluster.is_led(1, {1, 2}), 1.0)
+    await asyncio.sleep(3)
+    cluster.store.available = False
+    await asyncio.sleep(REREAD_S)
+    cluster.store.available = True
+    other = 3 - cluster.leaders()[0][0]
+    cluster.pin(PartitionId(0), other)
+    await until(lambda: cluster.leaders() == {0: [other]}, REREAD_S)
 
 
 @simulated(8)
