@@ -196,14 +196,16 @@ async def _post(client: Caller, path: str, body: bytes) -> None:
 
 
 async def measure(cases: Sequence[str], items: int, directory: Path) -> list[Figure]:
-    """Each case at both sizes, with new data."""
+    """Each case at both sizes, with new data. Prints its figures at once: a later one may fail."""
     figures: list[Figure] = []
     for case in cases:
         sizes = _sizes(case, items)
         print(f"{case}: {sizes[0]:,} and {sizes[1]:,}", file=sys.stderr)
         with workplace(case, directory / case, keep=False) as home:
             costs = await CASES[case](home, sizes)
-        figures += [Figure(case, name, sizes, costs_ms) for name, costs_ms in costs.items()]
+        for name, costs_ms in costs.items():
+            figures.append(Figure(case, name, sizes, costs_ms))
+            print(f"  {name}: {figures[-1].cells()['ms']}", file=sys.stderr)
     return figures
 
 
