@@ -168,6 +168,7 @@ def test_a_difference_holds_until_an_operator_chooses() -> None:
             world.kill(name)
         await start(world, 1, 2, 3, copies=3)
         await until(lambda: all(has_all_keys(world, name) for name in NAMES))
+        await asyncio.sleep(2)  # two nodes may begin as controller, each with its own leader
         await until(lambda: any(map(world.leads, NAMES)))
         assert {status(world, name).differs_at_lsn for name in NAMES} == {verdict.lsn}
         for _ in KEYS:
