@@ -50,7 +50,9 @@ small records that cannot wait.
 """
 JOINED_BYTES_MAX: Final = 1024 * 1024
 JOINED_BATCHES_MAX: Final = 4096
-GATHERED_TURNS: Final = 5
+GATHERED_TURNS: Final = 12
+GATHERED_S_MAX: Final = 0.025
+"""Long turns bring large batches anyway, and a call waits for several appends in a row."""
 WINDOW_PAUSE_S: Final = 0.001
 BATCH_BYTES_MAX: Final = RECORD_BYTES_MAX + 64 * 1024
 """The appender rejects larger batches: their `Store` message would not fit into a frame."""
@@ -113,6 +115,8 @@ class Appender:
         self._bytes = 0
         self._turns_left = 0
         """Until the unsent batches leave. 0 if that is not scheduled."""
+        self._due_s = 0.0
+        """From then on, they leave at the end of the turn."""
         self._was_joined = False
         """Whether the last submission had several batches."""
         self._retry_send: asyncio.TimerHandle | None = None
@@ -161,6 +165,7 @@ class Appender:
                 self._wake.set()
             elif not self._turns_left:
                 self._turns_left = GATHERED_TURNS if self._outstanding or self._was_joined else 1
+                self._due_s = self._loop.time() + GATHERED_S_MAX
                 self._loop.call_soon(self._end_turn)
 
     async def append(self, batch: RecordBatch) -> Lsn:
@@ -202,9 +207,10 @@ class Appender:
     def _end_turn(self) -> None:
         """Count a turn, and send the gathered batches as one after the last."""
         self._turns_left -= 1
-        if self._turns_left:
+        if self._turns_left and self._loop.time() < self._due_s:
             self._loop.call_soon(self._end_turn)
         else:
+            self._turns_left = 0
             self._send()
 
     def _send(self) -> None:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-from restate_node.bifrost.appender import GATHERED_TURNS, Appender, OpenSegment
+from restate_node.bifrost.appender import GATHERED_S_MAX, GATHERED_TURNS, Appender, OpenSegment
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.types.backoff import Backoff
 from restate_node.types.log.records import pack
@@ -63,3 +63,17 @@ async def test_concurrent_callers_share_an_append() -> None:
         lsns = [await committed.get() for _ in range(GATHERED_TURNS)]
         assert sizes == [2, GATHERED_TURNS]
         assert lsns == list(range(4, 4 + GATHERED_TURNS))
+
+
+async def test_long_turns_end_the_gathering(monkeypatch) -> None:
+    """Goal: a busy loop does not delay each append by many turns. Method: a turn is too long."""
+    async with streaming() as (appender, sizes):
+        await asyncio.gather(appender.append(RECORD), appender.append(RECORD))
+        loop, committed = asyncio.get_running_loop(), asyncio.Event()
+        appender.submit(RECORD, lambda _: committed.set())
+        later_s = loop.time() + GATHERED_S_MAX
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda: later_s)
+            await asyncio.sleep(0)
+        assert sizes == [2, 1]
+        await committed.wait()
