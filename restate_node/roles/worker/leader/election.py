@@ -123,7 +123,7 @@ class LeaderDuty:
     async def _campaign(self, replay: Replay) -> None:
         try:
             await self._context.log.ensure_log(self._partition.log_id)
-            await replay.target_tail.until(lambda tail: tail is not None)
+            await replay.target_found()
             metadata = await self._claim()
         except (LogError, MetadataError, CodecError) as error:
             self._give_up(str(error))

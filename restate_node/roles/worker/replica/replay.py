@@ -90,6 +90,7 @@ class Replay:
         """It counts over several runs, because the reader need not wait between them."""
         self.target_tail: Watch[Lsn | None] = Watch(None)
         """The tail of the log soon after the start; None until it was found."""
+        self._asked = Watch(None)
         self.has_caught_up = asyncio.Event()
         self.applied_at_ms: int | None = None
         self.blocked_s = 0.0
@@ -223,16 +224,23 @@ class Replay:
     async def find_target(self) -> None:
         """Find the tail once, however long it takes; raises StoreAheadOfLog."""
         while self.target_tail.value is None:
+            asked = self._asked.revision
             try:
                 found = await self._context.log.find_tail(self._partition.log_id)
             except (UnknownLog, LogUnavailable) as error:
                 logger.debug("tail not found yet", partition=self._partition.id, reason=str(error))
-                await asyncio.sleep(jittered(FIND_TAIL_PAUSE_S, self._context.rng))
+                pause_s = jittered(FIND_TAIL_PAUSE_S, self._context.rng)
+                await wait_at_most(pause_s, self._asked.changed(asked))
                 continue
             if self._began_at >= found.tail.lsn:
                 raise StoreAheadOfLog(self._began_at, found.tail.lsn)
             self.target_tail.set(found.tail.lsn)
             self._note_progress()
+
+    async def target_found(self) -> None:
+        """Wait for `find_target`, and end its pause: the caller may just have created the log."""
+        self._asked.touch()
+        await self.target_tail.until(lambda tail: tail is not None)
 
     async def keep_flushed(self) -> None:
         """Flush the store repeatedly, until cancelled. Raises StoreError.

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from restate_node.roles.worker.replica.replay import FIND_TAIL_PAUSE_S
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import (
@@ -48,6 +49,21 @@ def test_one_leader_serves_all_replicas(seed: int) -> None:
         assert one.events == three.events == []
         metadata = world.metadata.epoch(P0)
         assert (metadata.epoch, metadata.leader) == (1, two.me)
+
+    run(main, seed)
+
+
+def test_the_first_leader_of_a_new_log_does_not_pause(seed: int) -> None:
+    """Goal: a new cluster serves at once. Method: a replica finds no log, and then must lead."""
+
+    async def main(world: World) -> None:
+        (one,) = await world.add_workers(1)
+        await world.order(None, to=[one])
+        await asyncio.sleep(0.05)
+        status = await one.status()
+        assert status is not None and status.replay_status is ReplayStatus.STARTING
+        async with asyncio.timeout(FIND_TAIL_PAUSE_S / 4):
+            await world.elect(one)
 
     run(main, seed)
 
