@@ -158,6 +158,7 @@ def _bound_memory(tuned: Options, options: StoreOptions, memory: StoreMemory) ->
 def _bound_files(tuned: Options, options: StoreOptions) -> None:
     tuned.set_max_total_wal_size(WAL_BUFFERS_MAX * options.write_buffer_bytes)
     tuned.set_max_open_files(OPEN_FILES_MAX)
+    tuned.set_max_file_opening_threads(1)  # By default, each opening starts 15 threads.
     tuned.set_max_background_jobs(2)
     tuned.set_max_subcompactions(1)
     # Preallocation of 4 MiB per manifest would be 100 MiB of disk for two dozen empty stores.
