@@ -68,6 +68,7 @@ from restate_node.runtime.real.host.core_limit import usable_cores
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.host.processor_load import ProcessorLoad
 from restate_node.runtime.real.host.service_manager import ServiceManager
+from restate_node.runtime.real.http.http2_clients import HTTP2_MODULE
 from restate_node.runtime.real.http.server import HttpServer
 from restate_node.runtime.real.late import import_in_thread
 from restate_node.runtime.real.loop import LoopWatchdog
@@ -329,7 +330,7 @@ async def _serve_clients(node: Node, hosting: Hosting, has_keys: asyncio.Event) 
 
 async def import_late_parts(node: Node) -> None:
     """Do not wait for their first requests: by then, another release may have been installed."""
-    for module in (METHODS_MODULE, GRPC_MODULE, METRICS_MODULE):
+    for module in (HTTP2_MODULE, METHODS_MODULE, GRPC_MODULE, METRICS_MODULE):
         await import_in_thread(module)
     if node.has_role(Role.ADMIN):
         await import_in_thread(ADMIN_MODULE)

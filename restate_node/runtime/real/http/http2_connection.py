@@ -22,7 +22,6 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Iterable
-from dataclasses import dataclass
 from time import monotonic
 from typing import Final, cast
 
@@ -35,8 +34,8 @@ from h2.settings import SettingCodes, Settings
 from hpack import Decoder, HeaderTuple
 
 from restate_node.runtime.asgi import Scope
-from restate_node.runtime.memory_budget import MemoryBudget
-from restate_node.runtime.real.http.clients import LINGER_S, Clients, scope_of
+from restate_node.runtime.real.http.clients import LINGER_S, scope_of
+from restate_node.runtime.real.http.http2_clients import Http2Clients
 from restate_node.runtime.real.http.http2_codes import ErrorCode
 from restate_node.runtime.real.http.http2_exchange import Http2Exchange
 from restate_node.runtime.real.http.http2_frames import (
@@ -84,39 +83,6 @@ class _Protocol(H2Connection):
     """`h2` with our limits."""
 
     MAX_CLOSED_STREAMS = 4096
-
-
-@dataclass
-class Http2Clients(Clients["Http2ServerConnection"]):
-    """The connections of one server in HTTP/2. If all slots are taken by connections with
-    requests, it refuses others.
-    """
-
-    name: str
-    streams_max: int
-    ping_interval_s: float | None
-    ping_timeout_s: float
-    rest_bytes_max: int
-    rest_timeout_s: float
-    memory: MemoryBudget | None
-
-    def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
-        """Serve an open connection from which `head` has been read."""
-        connection = Http2ServerConnection(self, transport)
-        if (longest_idle := self.connections.take(connection)) is not None:
-            longest_idle.hang_up()
-        if self.connections.is_crowded:
-            self.connections.leave(connection)
-            taken = len(self.connections)
-            logger.warning("all connections are busy", server=self.name, open=taken, maximum=taken)
-            transport.abort()
-        connection.data_received(head)
-        return connection
-
-    def announce_stop(self) -> None:
-        super().announce_stop()
-        for connection in self.connections:
-            connection.announce_stop()
 
 
 class Http2ServerConnection(asyncio.Protocol):

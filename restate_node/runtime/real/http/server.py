@@ -32,7 +32,7 @@ from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer, Receive, Sco
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http.http1_connection import Http1Clients
-from restate_node.runtime.real.http.http2_connection import Http2Clients
+from restate_node.runtime.real.http.http2_clients import Http2Clients
 from restate_node.runtime.real.http.request_count import RequestCount
 from restate_node.runtime.real.sockets.front import Front, FrontOptions
 from restate_node.runtime.real.sockets.front_address import ListenAddress
