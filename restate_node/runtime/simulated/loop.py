@@ -301,6 +301,8 @@ class SimLoop(NoMachine):
         **ignored: Any,
     ) -> asyncio.Task[Any]:
         """Eager start, a keyword of newer Pythons, is ignored: the seed chooses the order."""
+        if self._closed:
+            coro.close()  # A task that `close` unwinds may start another, which is never awaited.
         self._check_open()
         return SimTask(self._number(), coro, self, name, context)
 

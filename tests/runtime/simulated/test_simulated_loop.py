@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import subprocess
 import sys
@@ -95,6 +96,27 @@ def test_abandoned_generators_are_closed() -> None:
 
     simulate(1, main)
     assert closed == [1.0]
+
+
+def test_a_task_from_the_end_of_a_run_leaves_no_warning() -> None:
+    """Goal: its coroutine is closed, so no later collection reports it as never awaited. Method: a
+    task that starts another one while the end of the run unwinds it.
+    """
+    cleanup = asyncio.sleep(0)
+
+    async def upload(loop: SimLoop) -> None:
+        try:
+            await asyncio.sleep(DAY)
+        finally:
+            loop.create_task(cleanup)
+
+    async def main(loop: SimLoop) -> asyncio.Task[None]:
+        task = loop.create_task(upload(loop))
+        await asyncio.sleep(1)
+        return task
+
+    simulate(1, main)
+    assert inspect.getcoroutinestate(cleanup) == inspect.CORO_CLOSED
 
 
 # ---------------------------------------------------------------- determinism
