@@ -5,6 +5,8 @@
 
 So the processor time of N1 is that of the measured work, and N1 reads all records over the network,
 as in a large cluster. The table has that time for each item, and the rate that fills one core.
+Each round of uploads is so small that N1 shares it with no leader. In a larger one, each leader has
+this cost for its own records.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ from benchmarks.calling.sleeping_service import SERVICE, sleeping_service
 from benchmarks.calling.workloads import WORKLOADS
 from benchmarks.common.processes import free_ports, processor_seconds
 from benchmarks.common.workplace import workplace
+from restate_node.roles.worker.backup.sharing import ALONE_BYTES_MAX
 from restate_node.runtime.real.loop import run
 from restate_node.types.backups import Increment
 from restate_node.types.partition_keys import partition_key_of_scope
@@ -42,6 +45,8 @@ from restate_node.wire.backups import decode_manifest
 PARTITIONS: Final = 8
 IN_FLIGHT: Final = 32
 LARGE_BYTES: Final = 100_000
+RECORD_BYTES_MAX: Final = 800
+"""What the records of a call have besides its input."""
 SCHEDULES: Final = 200
 QUERIES: Final = 10
 HELD, RELEASED = 'upload-interval = "1h"', 'upload-interval = "1s"'
@@ -59,6 +64,9 @@ class Used:
 
     all_s: float
     loop_s: float
+
+    def __add__(self, more: Used) -> Used:
+        return Used(self.all_s + more.all_s, self.loop_s + more.loop_s)
 
     def __sub__(self, earlier: Used) -> Used:
         return Used(self.all_s - earlier.all_s, self.loop_s - earlier.loop_s)
@@ -106,7 +114,15 @@ class Bench:
 
     async def _upload(self, item: str, calls: int, path: str, body: Callable[[], bytes]) -> Cost:
         """The uploader waits during the calls, so that its idle time does not count."""
-        await self._call(calls, path, body)
+        at_once = ALONE_BYTES_MAX // (len(body()) + RECORD_BYTES_MAX)
+        before, used = self._newest_increment(), Used(0, 0)
+        for done in range(0, calls, at_once):
+            await self._call(min(at_once, calls - done), path, body)
+            used += await self._round()
+        kilobytes = (self._newest_increment().record_bytes - before.record_bytes) / calls / 1000
+        return Cost("backup uploads", f"{item}: {kilobytes:.1f} kB of records", calls, used)
+
+    async def _round(self) -> Used:
         before, used = self._newest_increment(), self._used()
         self._configure(HELD, RELEASED)
         async with asyncio.timeout(READY_WITHIN_S):
@@ -115,8 +131,7 @@ class Bench:
                 await asyncio.sleep(PAUSE_S)
         used = self._used() - used
         self._configure(RELEASED, HELD)  # The other cases must not pay for uploads.
-        kilobytes = (after.record_bytes - before.record_bytes) / calls / 1000
-        return Cost("backup uploads", f"{item}: {kilobytes:.1f} kB of records", calls, used)
+        return used
 
     async def _query(self, item: str, text: str, items: int) -> Cost:
         await self._ask("POST", "/query", {"query": text})  # This starts the process for queries.

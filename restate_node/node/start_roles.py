@@ -209,6 +209,7 @@ def _backup_agent(
             fabric=node.fabric,
             calls=calls,
             alive=membership.alive,
+            leaders=membership.leaders,
             full_disks=membership.full_disks,
             proofs=Proofs(node.client, options.destination),
             replays_max=node.ports.replays_max,

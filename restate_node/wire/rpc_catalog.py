@@ -145,6 +145,7 @@ METHODS: tuple[Method, ...] = (
     _row(120, backups.GetBackupStatus, backups.BackupStatus, Swimlane.GENERAL),
     _row(121, backups.CopyStore, backups.StoreCopied, Swimlane.GENERAL),
     _row(122, backups.HashStore, backups.StoreHashed, Swimlane.GENERAL),
+    _row(123, backups.UploadShare, backups.ShareUploaded, Swimlane.GENERAL),
     _row(141, invocations.ControlInvocationAs, invocations.Controlled, Swimlane.INGRESS),
     _row(150, processes.CheckMember, processes.MemberChecked, Swimlane.GENERAL),
     _row(151, processes.ReadMemberMetrics, processes.MemberMetrics, Swimlane.READ),

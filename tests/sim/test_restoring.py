@@ -11,7 +11,9 @@ from restate_node.sim.restoring.run import prove_seed, run_seed
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_restored_bank_has_its_money(seed: int) -> None:
-    """Goal: B1 to B5 hold. Method: whole runs; the third has large values."""
+    """Goal: B1 to B5 hold. Method: whole runs; leaders upload in the second, and the third has
+    large values.
+    """
     outcome = run_seed(seed)
     assert outcome.findings == ()
     assert outcome.transfers > 10

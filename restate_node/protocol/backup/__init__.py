@@ -2,6 +2,7 @@
 
 claims         which cluster may write to a destination
 series         whether a log still continues what was uploaded
+shares         which worker uploads which logs
 clock_steps    which times a wrong clock has put in doubt
 ranges         which times can be restored, from which full backup, and what may be deleted
 due            when a full backup or a verification is due

@@ -20,6 +20,7 @@ from typing import Final
 
 from restate_node.protocol.backup.ranges import Catalog
 from restate_node.protocol.partition import value_table
+from restate_node.roles.worker.backup import sharing
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.restoration import restore
@@ -182,13 +183,17 @@ class _RestoringRun(StagedRun):
 
 
 def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
-    """A run that loses its cluster. Every third seed cuts all values into pieces."""
+    """A run that loses its cluster. Every third seed cuts all values into pieces. In every
+    second one, the leaders upload even the smallest round.
+    """
     pieces = [
         replaced(service_pieces, "INLINE_BYTES_MAX", 2),
         replaced(value_table, "KEPT_MS", 1500),
     ]
     if seed % 3 == 0:
         bug = [*pieces, *bug]
+    if seed % 2 == 0:
+        bug = [replaced(sharing, "ALONE_BYTES_MAX", 0), *bug]
     run = run_to_end(lambda loop: _RestoringRun(loop, sink), seed, bug)
     return Outcome(run.first_findings(), run.summary, run.transfers, run.loop.log.digest())
 

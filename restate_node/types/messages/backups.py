@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.types.backups import StoreCopy, TimeRange
-from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.backups import Positions, StoreCopy, TimeRange
+from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import RowHashes
+from restate_node.types.snapshots import SnapshotFile
 
 # ---------------------------------------------------------------- in the metadata store
 
@@ -77,6 +78,26 @@ class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the newest time cannot be restored, until the next full backup."""
     verified: Verified | None = None
     restore_time: RestoreTime | None = None
+
+
+class UploadShare(msgspec.Struct, frozen=True, array_like=True):
+    """Asks a leader to upload records for an increment. Release 0.3.0 does not serve it."""
+
+    number: int
+    after: Positions
+    ends: dict[PartitionId, Lsn]
+    logs_version: Version
+    """The leader reads with chains that are at least as new."""
+    receipt: bytes
+    """Random. The leader writes it after its files, which shows where they have gone."""
+
+
+class ShareUploaded(msgspec.Struct, frozen=True, array_like=True):
+    """The files have all records up to the positions, which may lie before or after the ends."""
+
+    positions: Positions
+    files: tuple[SnapshotFile, ...]
+    record_bytes: int
 
 
 class CopyStore(msgspec.Struct, frozen=True, array_like=True):

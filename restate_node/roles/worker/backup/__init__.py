@@ -3,6 +3,7 @@
 archive, catalog                 the files at a destination; they need only an object store
 agent, uploader, ownership       each worker with a destination; the one of them that writes
 increments, versions             what the uploader writes every few seconds
+record_files, sharing            its records; leaders upload them if they are many
 keeper, full_backups, expiry     what it writes and deletes every day
 store_copies                     a leader's part in a full backup and in a drill
 inspector, inventory, proofs     how the uploader finds damage, and where that is kept

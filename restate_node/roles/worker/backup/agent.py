@@ -26,6 +26,7 @@ from restate_node.protocol.backup.clock_steps import is_in_future
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.inspector import Inspector
 from restate_node.roles.worker.backup.keeper import Keeper
+from restate_node.roles.worker.backup.sharing import upload_share
 from restate_node.roles.worker.backup.store_copies import StoreCopies
 from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.roles.worker.backup.versions import Versions
@@ -43,6 +44,7 @@ from restate_node.types.messages.backups import (
     CopyStore,
     GetBackupStatus,
     HashStore,
+    UploadShare,
     Verification,
 )
 from restate_node.types.messages.fabric import Peer, RpcFailure
@@ -78,6 +80,7 @@ class BackupAgent:
         """`processor` raises RpcFailure if the partition does not run on this node."""
         context, tasks = self.context, self.context.worker.tasks
         context.fabric.router.serve(GetBackupStatus, self._answer)
+        context.fabric.router.serve(UploadShare, partial(upload_share, context))
         copies = StoreCopies(context, processor)
         context.fabric.router.serve(CopyStore, copies.upload)
         context.fabric.router.serve(HashStore, copies.hash)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
@@ -18,7 +18,8 @@ from restate_node.roles.worker.snapshots.taking import DOWNLOADS
 from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.watch import Watch
 from restate_node.types.backups import Progress
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
+from restate_node.types.messages.gossip import Leadership
 from restate_node.types.options.backup import BackupOptions
 
 
@@ -34,6 +35,7 @@ class BackupContext:
     fabric: Fabric
     calls: PartitionCalls
     alive: Watch[frozenset[GenerationalNodeId]]
+    leaders: Watch[Mapping[PartitionId, Leadership]]
     full_disks: Callable[[], Collection[PlainNodeId]]
     proofs: Proofs
     replays_max: int = 1

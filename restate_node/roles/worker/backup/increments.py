@@ -5,13 +5,10 @@
 The order matters. With chains from after the time, the tails lie above all records that were
 committed by then. With a schema from after the records, it has each deployment that they name.
 
-Several logs are read at a time, into one file. The reader that fills it uploads it, while the
-others fill the next. So the waits for log servers and for the destination overlap.
-
 A log that cannot be read does not delay the others: the increment is not whole, and the next round
 continues. Readers deliver only committed records, so any node may upload at any time.
 
-Drives `protocol.backup.series` and `protocol.backup.clock_steps`.
+`sharing` and `record_files` turn the records into files. Drives `protocol.backup.clock_steps`.
 """
 
 from __future__ import annotations
@@ -28,42 +25,28 @@ from restate_node.cluster.metadata_cache import KEY_OF
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.backup.clock_steps import STEPS_MAX, Stamp, stamp, steps_to_keep
 from restate_node.protocol.backup.ranges import Catalog
-from restate_node.protocol.backup.series import SeriesEnds, new_records, position_after
+from restate_node.protocol.backup.series import SeriesEnds, position_after
 from restate_node.protocol.log.read_cursor import RecordRun
-from restate_node.roles.worker.backup.archive import described, number_text
 from restate_node.roles.worker.backup.context import BackupContext
+from restate_node.roles.worker.backup.record_files import RecordFiles
+from restate_node.roles.worker.backup.sharing import Sharing
 from restate_node.roles.worker.backup.versions import Versions
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.steps import run_steps
-from restate_node.types.backups import (
-    ArchivedRun,
-    BackupError,
-    ClockStep,
-    Increment,
-    Position,
-    Positions,
-)
+from restate_node.types.backups import BackupError, ClockStep, Increment, Position, Positions
 from restate_node.types.ids import PartitionId
-from restate_node.types.log.offsets import INVALID_LSN, OLDEST_LSN, Lsn
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.log.records import cut
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.moments import moment_text
 from restate_node.types.partitions import Partition
 from restate_node.types.snapshots import SnapshotFile
-from restate_node.wire.backups import encode_runs
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
-READ_BYTES_MAX: Final = 256 * 1024
-FILE_BYTES: Final = 4 * 1024 * 1024
-FILES_MAX: Final = 64
-"""After an outage, a failure repeats about this much."""
-READERS_MAX: Final = 8
-"""Each holds at most one file in memory."""
 ANSWER_S_MAX: Final = 3.0
 """For a tail. A round that needs longer is better repeated."""
-READ_S_MAX: Final = 10.0
 
 
 class Written(NamedTuple):
@@ -77,13 +60,19 @@ class Round:
     """Writes one increment."""
 
     def __init__(
-        self, context: BackupContext, schemas: Versions, rule_books: Versions, catalog: Catalog
+        self,
+        context: BackupContext,
+        sharing: Sharing,
+        schemas: Versions,
+        rule_books: Versions,
+        catalog: Catalog,
     ) -> None:
         self.shortfall: str | None = None
         """Why the increment is not whole."""
         self.has_more = False
         """It has reached its size limit."""
         self._context = context
+        self._sharing = sharing
         self._schemas = schemas
         self._rule_books = rule_books
         self._catalog = catalog
@@ -93,8 +82,6 @@ class Round:
         """The last record of each log that has answered."""
         self._has_newest_chains = False
         self._positions: Positions = {}
-        self._runs: list[ArchivedRun] = []
-        self._run_bytes = 0
         self._record_bytes = 0 if catalog.head is None else catalog.head.record_bytes
         self._files: list[SnapshotFile] = []
 
@@ -176,14 +163,12 @@ class Round:
             try:
                 if len(former.steps) > STEPS_MAX:
                     raise SeriesEnds("the clock of the cluster was set back too often")
-                self._positions = dict(former.positions)
-                await self._upload_records()
+                await self._upload_records(former.positions)
                 return former.series
             except SeriesEnds as reason:
                 logger.warning("backup has a gap; a full backup follows", reason=str(reason))
         if len(self._ends) < len(self._partitions):
             raise BackupError(f"the backup cannot begin: {self.shortfall}")
-        self._files = []
         await side_by_side(self._partitions, self._begin_at_end)
         return self._number
 
@@ -196,53 +181,23 @@ class Round:
             if found and isinstance(run := found[0], RecordRun):
                 self._positions[partition.id] = position_after(RecordRun(end, cut(run.batch, 0, 1)))
 
-    async def _upload_records(self) -> None:
+    async def _upload_records(self, after: Positions) -> None:
+        for one in self._partitions:
+            is_shorter = one.id in self._ends and self._ends[one.id] < after[one.id].lsn
+            if is_shorter and self._has_newest_chains:
+                raise SeriesEnds(f"log {one.log_id} is shorter than what was uploaded")
         # Each round begins with another log, so that a long backlog delays none of them for good.
         first = self._number % len(self._partitions)
-        in_turn = self._partitions[first:] + self._partitions[:first]
-        await side_by_side(in_turn, self._upload_log, READERS_MAX)
-        await self._upload_file()
-
-    async def _upload_log(self, partition: Partition) -> None:
-        try:
-            await self._read(partition)
-        except SeriesEnds as what:
-            raise SeriesEnds(f"log {partition.log_id} {what}") from None
-        except TimeoutError as error:
-            self._fall_short(f"log {partition.log_id} cannot be read", error)
-
-    async def _read(self, partition: Partition) -> None:
-        known = self._positions[partition.id]
-        end = self._ends.get(partition.id, known.lsn)
-        if end < known.lsn and self._has_newest_chains:
-            raise SeriesEnds("is shorter than what was uploaded")
-        if end <= known.lsn:
-            return
-        reader = self._context.log.reader(partition.log_id, max(known.lsn, OLDEST_LSN))
-        while reader.position <= end:
-            if len(self._files) >= FILES_MAX:
-                self.has_more, self.shortfall = True, "the upload is catching up"
-                return
-            async with asyncio.timeout(READ_S_MAX):
-                deliveries = await reader.next(READ_BYTES_MAX)
-            if runs := list(filter(None, (new_records(known, one) for one in deliveries))):
-                self._runs += [ArchivedRun(partition.id, run.first, run.batch) for run in runs]
-                self._run_bytes += sum(len(run.batch.body) for run in runs)
-                self._positions[partition.id] = position_after(runs[-1])
-            await (self._upload_file() if self._run_bytes >= FILE_BYTES else asyncio.sleep(0))
-
-    async def _upload_file(self) -> None:
-        self._record_bytes += self._run_bytes
-        runs, self._runs, self._run_bytes = self._runs, [], 0
-
-        def encode() -> tuple[SnapshotFile, bytes]:
-            content = encode_runs(runs)
-            return described(number_text(self._number), content), content
-
-        if runs:
-            file, content = await self._context.worker.disk.in_thread(encode)
-            await self._context.history.write_file("records", file, content)
-            self._files.append(file)
+        logs = [one.id for one in self._partitions[first:] + self._partitions[:first]]
+        records = RecordFiles(self._context, self._number, after, self._ends)
+        await self._sharing.upload(records, logs)
+        self._positions, self._files = records.positions, records.files
+        self._record_bytes += records.record_bytes
+        if records.unfinished(logs):
+            self.has_more, self.shortfall = True, "the upload is catching up"
+        for one in self._partitions:
+            if one.id in records.unreadable:
+                self.shortfall = f"log {one.log_id} cannot be read: no answer"
 
     # ------------------------------------------------------------ metadata
 

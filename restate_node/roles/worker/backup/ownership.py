@@ -60,3 +60,12 @@ class Ownership:
         return is_silent(
             int((asked_s - self._seen_at_s) * 1000), context.options.upload_interval_ms
         )
+
+
+async def check_destination(context: BackupContext) -> None:
+    """A leader calls this before it writes for the uploader. Raises BackupError unless this cluster
+    has the claim, and ObjectStoreError.
+    """
+    claim = (await context.archive.claim()).claim
+    if claim is None or claim.fingerprint != context.cache.fingerprint:
+        raise BackupError(f"{context.archive.url} is not the destination of the other workers")

@@ -12,6 +12,7 @@ from typing import Final, Generic, TypeVar
 
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.context import BackupContext
+from restate_node.roles.worker.backup.ownership import check_destination
 from restate_node.roles.worker.comparison.hashing import ReadRows, RowsRead
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor
@@ -20,7 +21,7 @@ from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
 from restate_node.roles.worker.store_jobs import Cause, JobFailure, StoreJobs
 from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.backups import BackupError, StoreCopy
+from restate_node.types.backups import StoreCopy
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN
 from restate_node.types.messages.backups import CopyStore, HashStore, StoreCopied, StoreHashed
@@ -98,9 +99,7 @@ class StoreCopies:
 
     async def _upload(self, request: CopyStore) -> StoreCopy:
         context, number = self._context, request.partition
-        claim = (await context.archive.claim()).claim
-        if claim is None or claim.fingerprint != context.cache.fingerprint:
-            raise BackupError(f"{context.archive.url} is not the destination of the other workers")
+        await check_destination(context)
         store = self._processor(number).sound_store(is_chosen=False)
         if store.applied < request.at_least:
             raise RpcFailure(RpcCode.NOT_READY, f"partition {number} is behind its log")

@@ -27,6 +27,7 @@ from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.increments import Round, Written
 from restate_node.roles.worker.backup.inventory import Inventory
 from restate_node.roles.worker.backup.ownership import Ownership
+from restate_node.roles.worker.backup.sharing import Sharing
 from restate_node.roles.worker.backup.versions import Versions
 from restate_node.runtime.ports import PreconditionFailed
 from restate_node.runtime.waiters import wait_at_most
@@ -58,6 +59,7 @@ class Uploader:
         self._context = context
         self._versions = schemas, rule_books
         self._ownership = Ownership(context)
+        self._sharing = Sharing(context)
         self._reread_at_s = 0.0
         self._written: Written | None = None
         self._lost_races = 0
@@ -169,7 +171,7 @@ class Uploader:
         if now_s >= self._reread_at_s or has_paused:
             await self._reread()
         while True:
-            round_ = Round(self._context, *self._versions, self.known)
+            round_ = Round(self._context, self._sharing, *self._versions, self.known)
             self._written = await round_.write(self._written, renews_metadata=self.renews_metadata)
             increment, self.renews_metadata = self._written.increment, False
             self.inventory.add(increment)
