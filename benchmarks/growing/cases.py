@@ -15,6 +15,7 @@ from benchmarks.growing.bench import Bench, Cost
 
 READS: Final = 200
 REGISTRATIONS: Final = 10
+CREATORS: Final = 4
 DELAY_S: Final = 1
 
 _NAPS: Final = f"target_service_name = '{SERVICE}'"
@@ -73,14 +74,17 @@ async def _schedules(bench: Bench, size: int) -> Cost:
     """Each is created, and has one run."""
     earlier = await bench.count(_NAPS)
 
-    async def create_and_run() -> None:
-        for number in range(size):
+    async def create_and_run(numbers: range) -> None:
+        for number in numbers:
             schedule = {"name": f"s{number}", "target": f"{SERVICE}/nap", "every": "1d"}
             await bench.admin("POST", "/schedules", schedule)
             await bench.admin("POST", f"/schedules/s{number}/run-now", {})
+
+    async def work() -> None:
+        await asyncio.gather(*(create_and_run(range(n, size, CREATORS)) for n in range(CREATORS)))
         await bench.until(earlier + size, f"{_NAPS} and status = 'completed'")
 
-    return await bench.measure(size, create_and_run())
+    return await bench.measure(size, work())
 
 
 async def _deployments(bench: Bench, size: int) -> Cost:
