@@ -177,7 +177,11 @@ class Topic:
         return json.loads(body)
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
-        eventually(condition, WITHIN_S, f"{what}; see {self.log}", [self.node])
+        try:
+            eventually(condition, WITHIN_S, what, [self.node])
+        except AssertionError as error:
+            error.add_note(f"--- restate-ingest\n{self.log.read_text()}")
+            raise
 
     def check_once_and_in_order(self, count: int) -> None:
         for key in range(KEYS):

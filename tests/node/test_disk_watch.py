@@ -105,6 +105,8 @@ def test_others_lead_while_a_disk_is_full() -> None:
             world.start(name, default_replication=ReplicationProperty.of_nodes(2))
         await world.ready(*names)
         await until(lambda: sum(map(world.leads, names)) == 2)
+        servers = [world.nodes[name].metadata_server for name in names]
+        await until(lambda: all(len(server.status().voters) == 3 for server in servers))
         full = max(names, key=world.leads)
         world.medium(full).capacity_bytes = 0
         others = [name for name in names if name != full]
