@@ -291,7 +291,13 @@ def test_a_topic_is_created_again(topic: Topic, is_running: bool) -> None:
     topic.delete()
     topic.create()
     topic.produce(range(10, 40))
-    program = program if is_running else topic.ingest(*NO_COMMITS)
+    if is_running:
+        topic.wait(lambda: program.poll() is not None or 30 in topic.numbers(0), "it continues")
+        # librdkafka 2.16 crashes if this broker names a leader for the deleted topic, which it does
+        # if a fetch comes before the program has seen the deletion. A supervisor starts it again.
+        assert program.poll() in (None, -signal.SIGSEGV)
+    if program.poll() is not None:
+        program = topic.ingest(*NO_COMMITS)
     topic.check_once_and_in_order(40)
     if not is_running:
         program.kill()
