@@ -11,15 +11,18 @@ import structlog
 
 from restate_node.protocol.partition import tables
 from restate_node.roles.admin.controller.configuration_change import change_configuration
+from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import replay
 from restate_node.roles.worker.snapshots import offers
+from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated import disk
 from restate_node.types.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.checkpoints import CheckpointPiece
+from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
@@ -241,6 +244,26 @@ def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None
         assert status(world, "node-2").problem is None
 
     run(scenario)
+
+
+def test_a_query_that_meets_damage_is_sent_to_the_next_leader() -> None:
+    """Goal: damage is reported as such, not as an internal error. Method: a query finds it."""
+
+    async def scenario(world: NodeWorld) -> None:
+        await start(world, 1, 2, 3, copies=3)
+        await write_keys(world)
+        leader = next(filter(world.leads, world.nodes))
+        node = world.nodes[leader]
+        rows = PartitionRows(node.cache, node.parts.membership, node.fabric, MemoryBudget(2**20))
+        await until(lambda: status(world, leader).durable_lsn >= len(KEYS))
+        world.medium(leader).stores["db/0"].is_damaged = True
+        page = await world.run(leader, rows.page(ReadRows(P0, "state")))
+        assert len(page.rows) == len(KEYS)
+
+    with structlog.testing.capture_logs() as lines:
+        run(scenario)
+    events = {line["event"] for line in lines}
+    assert "partition store needs a rebuild" in events and "request failed" not in events
 
 
 @pytest.mark.parametrize("is_trimmed", [False, True])

@@ -230,8 +230,7 @@ class PartitionManager:
         try:
             HANDLERS[request.__class__](requests, request, reply)
         except StoreDamaged as error:
-            # This ends the term, and the caller repeats its request at the next leader.
-            raise RpcFailure(RpcCode.CONNECTION_LOST, str(error)) from None
+            raise _lost_to(error) from None
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
         created = await self.processor(request.partition).create_snapshot(request)
@@ -265,7 +264,10 @@ class PartitionManager:
         async with self._reading:
             await budget.room_for(PAGE_S_MAX)
             began_s = clock.monotonic()
-            page = self.processor(request.partition).work.read_rows(request)
+            try:
+                page = self.processor(request.partition).work.read_rows(request)
+            except StoreDamaged as error:
+                raise _lost_to(error) from None
             budget.spend(clock.monotonic() - began_s)
             if request.table in TABLES_WITH_VALUES:
                 await write_large_texts(page)
@@ -280,7 +282,7 @@ class PartitionManager:
         for read in request.reads:
             await budget.room_for(PAGE_S_MAX)
             began_s = clock.monotonic()
-            with suppress(RpcFailure):  # another node leads it now
+            with suppress(RpcFailure, StoreDamaged):  # another node leads it now, or soon
                 if (at_ms := self.processor(read.partition).work.read_bound(read)) is not None:
                     times_ms[read.partition] = at_ms
             budget.spend(clock.monotonic() - began_s)
@@ -358,3 +360,8 @@ class PartitionManager:
         return encode_nodes_configuration(
             nodes.updated(replace(me, worker_state=WorkerState.ACTIVE), nodes.modified_at)
         )
+
+
+def _lost_to(damage: StoreDamaged) -> RpcFailure:
+    """Damage ends the term, and the caller repeats its request at the next leader."""
+    return RpcFailure(RpcCode.CONNECTION_LOST, str(damage))
