@@ -40,6 +40,8 @@ class Ports:
     """None: this machine reaches no backups."""
     cores: int = 1
     """How many the node may use."""
+    loop_processor_s: Callable[[], float] = lambda: 0.0
+    """The processor time of the event loop's thread. In a simulation, work takes none."""
 
     @property
     def replays_max(self) -> int:

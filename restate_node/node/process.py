@@ -15,6 +15,7 @@ import random
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -223,6 +224,7 @@ def build_node(
         start_job_process=partial(start_job_process, directory),
         open_backup=_backups(options, random.Random(rng.getrandbits(64))),
         cores=usable_cores(),
+        loop_processor_s=time.thread_time,
     )
     node = Node(options, ports, str(directory))
     if services is not None:

@@ -41,6 +41,7 @@ from restate_node.roles.log_server.repair import RepairedLogServer
 from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import prepare
+from restate_node.roles.worker.backlog_pace import Portions
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.context import BackupContext
@@ -248,6 +249,7 @@ def services_of(node: BareNode, calls: PartitionCalls) -> Services:
         node.cluster_format,
         distance=calls.distance,
         slots=slots,
+        portions=Portions(node.ports.loop_processor_s),
         meters=node.ports.meters,
         tracer=node.ports.tracer,
     )

@@ -7,8 +7,8 @@ therefore share appends, syncs and transactions, however many partitions there a
 partitions of the node get the same share.
 
 The call of a handler stays in the handler's partition while that has room: then neither the call
-nor its result needs the outbox. Otherwise it goes to any partition. All choices avoid partitions
-that are unavailable.
+nor its result needs the outbox. Otherwise it goes to any partition, in short series for a large
+fan-out. All choices avoid partitions that are unavailable.
 
 Driven by `roles.http_ingress.submission` and `roles.worker.invoker.commands`.
 """
@@ -29,6 +29,7 @@ SERIES_PER_LIMIT: Final = 16
 that slow calls do not wait on one node while others are idle.
 """
 SERIES_CALLS_MAX: Final = 64
+FAN_OUT_SERIES_CALLS: Final = 16
 DRAWS_MAX: Final = 32
 RANGES_MAX: Final = 4096
 
@@ -62,6 +63,25 @@ def key_within(service: str, keys: KeyRange, rng: Random) -> int | None:
 def _keys_within(service: str, keys: KeyRange) -> tuple[int, ...]:
     every = (partition_key_of_bucket(service, bucket) for bucket in range(SERVICE_BUCKETS))
     return tuple(key for key in every if key in keys)
+
+
+class FanOutKeys:
+    """The current partition key of each service that a large fan-out calls."""
+
+    def __init__(self, distance: Callable[[int], Distance], rng: Random) -> None:
+        self._distance = distance
+        self._rng = rng
+        self._chosen: dict[str, int] = {}
+        self._calls = 0
+
+    def next(self, service: str) -> int:
+        """The key for the next call."""
+        if self._calls % FAN_OUT_SERIES_CALLS == 0:
+            self._chosen.clear()
+        self._calls += 1
+        if service not in self._chosen:
+            self._chosen[service] = available_key(service, self._distance, self._rng)
+        return self._chosen[service]
 
 
 class StickyKeys:

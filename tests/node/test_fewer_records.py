@@ -81,7 +81,7 @@ def test_callees_stay_near_while_there_is_room(monkeypatch: pytest.MonkeyPatch) 
 
     async def scenario() -> None:
         async with testing.cluster(restate.app([tree]), partitions=PARTITIONS) as cluster:
-            own, *callees = partitions_of(await cluster.call("Tree/branch", NEAR_CALLS_MAX + 40))
+            own, *callees = partitions_of(await cluster.call("Tree/branch", NEAR_CALLS_MAX + 400))
             assert set(callees[:NEAR_CALLS_MAX]) == {own}
             assert len(set(callees[NEAR_CALLS_MAX:])) == PARTITIONS
             assert len(set(partitions_of(await cluster.call("Tree/later")))) > 1

@@ -7,7 +7,13 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.sticky_keys import SERIES_PER_LIMIT, Distance, StickyKeys
+from restate_node.protocol.sticky_keys import (
+    FAN_OUT_SERIES_CALLS,
+    SERIES_PER_LIMIT,
+    Distance,
+    FanOutKeys,
+    StickyKeys,
+)
 
 LOCAL, REMOTE, UNAVAILABLE = Distance
 SERIES_CALLS = 10
@@ -54,3 +60,14 @@ def test_calls_do_not_stay_with_a_lost_leader(before, after) -> None:
     first = keys.next("Greeter") % 2
     partitions[first], partitions[1 - first] = after, LOCAL
     assert keys.next("Greeter") % 2 != first
+
+
+def test_the_series_of_a_fan_out_go_to_all_available_partitions() -> None:
+    """Goal: large batches and an even load. Method: count the partitions of 90 series."""
+    partitions, counts = [LOCAL, UNAVAILABLE, REMOTE], Counter()
+    keys = FanOutKeys(lambda key: partitions[key % 3], Random(1))
+    for _ in range(90):
+        (key,) = {keys.next("Greeter") for _ in range(FAN_OUT_SERIES_CALLS)}
+        counts[key % 3] += 1
+    assert set(counts) == {0, 2}
+    assert max(counts.values()) < 2 * min(counts.values())

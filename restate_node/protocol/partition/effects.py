@@ -16,6 +16,7 @@ from restate_node.types.execution.invocations import Outcome, RawInvocationId
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.schedules import ScheduleChanged
 from restate_node.types.execution.targets import Target
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import ControlStatus
@@ -125,6 +126,7 @@ class TimerSet(msgspec.Struct, frozen=True, gc=False):
     """There is a timer that is due at that time."""
 
     at_ms: int
+    kind: TimerKind = TimerKind.START
 
 
 class MessageSent(msgspec.Struct, frozen=True, gc=False):

@@ -169,7 +169,7 @@ class Machine:
     def set_timer(self, timer: Timer) -> None:
         """Set a timer."""
         self.put(write_timer(timer))
-        self.effects.append(TimerSet(timer.at_ms))
+        self.effects.append(TimerSet(timer.at_ms, timer.kind))
 
 
 Commands: TypeAlias = dict[type[Command], Callable[[Machine, Any], None]]

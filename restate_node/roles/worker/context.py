@@ -18,7 +18,6 @@ from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.memory_shares import STATE_CACHE_BYTES_MAX
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.drain_pace import DrainPace
-from restate_node.roles.worker.leader.timer_window import TimerWindow
 from restate_node.roles.worker.replica.log import Log
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.store_jobs import StoreJobs
@@ -123,7 +122,6 @@ class WorkerContext:
     comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a leader compares its replicas."""
     drain_pace: DrainPace = field(default_factory=DrainPace)
-    timer_window: TimerWindow = field(default_factory=TimerWindow)
     turn_budget: TurnBudget = field(default_factory=TurnBudget)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))
     """Held while a processor exports and uploads a snapshot."""

@@ -272,7 +272,7 @@ class Scheduler:
 
     def _set_timer(self, timer: Timer) -> None:
         self._rows.put([write_timer(timer)])
-        self._effects.append(TimerSet(timer.at_ms))
+        self._effects.append(TimerSet(timer.at_ms, timer.kind))
 
     def _set_due(self, ticket: Ticket, due_ms: int | None) -> None:
         if ticket.due_ms is not None:

@@ -28,6 +28,7 @@ from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.value_table import ValueDeleted
+from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import (
     WITH_TARGET,
     CommandRefused,
@@ -36,6 +37,7 @@ from restate_node.roles.worker.invoker.commands import (
     look_up,
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
+from restate_node.roles.worker.invoker.fan_out import FanOut
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
     Exchange,
@@ -70,7 +72,7 @@ record of its own, so that the log does not refuse it because of the entries bes
 REPORT_ENTRIES_MAX: Final = 16
 """A replica applies a report in one go, and an entry, such as a call, takes up to 0.5 ms."""
 NEAR_CALLS_MAX: Final = 128
-"""Further calls of an attempt go to all partitions, so a large fan-out uses the whole cluster."""
+"""Further calls of an attempt are a `FanOut`."""
 HELD_S: Final = 1.01
 """No SDK waits until the beginning of a step is stored. So it waits so long for the step's result,
 and they share a record. Timeouts above a second are cheap.
@@ -135,6 +137,7 @@ class Attempt:
         self._held: list[ProposedEntry] = []
         """The beginnings of steps that are not reported yet."""
         self._calls = 0
+        self._fan_out: FanOut | None = None
         self._last_activity = 0.0
         self._asked_to_suspend = False
         self._is_aborted = False
@@ -200,6 +203,8 @@ class Attempt:
         if session is None or sender is None:
             return
         self._last_activity = self._loop.time()
+        if self._fan_out is not None and self._run.is_all_stored:
+            self._fan_out.all_stored()
         if session.may_send:
             self.entries_read = max(self.entries_read, effect.entries)
         out = [session.notify(entry) for entry in effect.notifications]
@@ -281,6 +286,8 @@ class Attempt:
             await self._run.all_stored()
         if self._context.log.is_full:
             await self._context.log.room()
+        if self._fan_out is not None and isinstance(batch := events[0], said.EntriesProposed):
+            events[0] = await self._fan_out.in_portions(batch, lambda part: self._take([part]))
         return self._take(events)
 
     def _new_reference(self) -> Reference:
@@ -355,12 +362,15 @@ class Attempt:
             callee = look_up(meaning, schema, defaults, services.distance, rng, near)
         return ProposedEntry(entry.kind, entry.payload, callee, is_scoped=scope is not None)
 
-    def _near(self, call: Call) -> KeyRange | None:
+    def _near(self, call: Call) -> KeyRange | FanOutKeys | None:
         """Where the callee should run. The room that a partition has now says nothing about the
         time of a delayed call.
         """
         self._calls += 1
-        if self._calls > NEAR_CALLS_MAX or (call.start_at_ms or 0) > self._context.clock.unix_ms():
+        if self._calls > NEAR_CALLS_MAX:
+            self._fan_out = self._fan_out or FanOut(self._context)
+            return self._fan_out.keys
+        if (call.start_at_ms or 0) > self._context.clock.unix_ms():
             return None
         return self._context.log.keys_for(call.service)
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.sticky_keys import Distance, available_key, key_within
+from restate_node.protocol.sticky_keys import Distance, FanOutKeys, available_key, key_within
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import raw_id
@@ -72,7 +72,7 @@ def look_up(
     defaults: HandlerDefaults,
     distance: Callable[[int], Distance],
     rng: Random,
-    near: KeyRange | None = None,
+    near: KeyRange | FanOutKeys | None = None,
 ) -> Callee:
     """Look up the target of a call in the schema. A call that may run anywhere gets one of the keys
     `near`. Raises CommandRefused.
@@ -87,6 +87,8 @@ def look_up(
     target = Target(resolved.kind, call.service, call.handler, call.key, call.scope)
     if target.kind.is_keyed or target.scope is not None or call.idempotency_key:
         key = target.partition_key(call.idempotency_key, 0)
+    elif isinstance(near, FanOutKeys):
+        key = near.next(call.service)
     elif near is None or (key := key_within(call.service, near, rng)) is None:
         key = available_key(call.service, distance, rng)
     identity = raw_id(key, target.known_uuid(call.idempotency_key) or rng.getrandbits(128) or 1)

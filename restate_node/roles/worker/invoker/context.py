@@ -17,6 +17,7 @@ from restate_node.protocol.invocation.failure_tally import FailureTally
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.sticky_keys import Distance
+from restate_node.roles.worker.backlog_pace import Portions
 from restate_node.roles.worker.invoker.incident_log import IncidentLog
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -50,6 +51,7 @@ class Services:
     frames: ServiceCodec
     memory: MemoryBudget
     slots: Slots = field(kw_only=True)
+    portions: Portions = field(default_factory=Portions, kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
     failing: FailureTally = field(default_factory=FailureTally, kw_only=True)
@@ -103,6 +105,11 @@ class Run(Protocol):
     @property
     def is_ahead(self) -> bool:
         """Whether so many reports are not stored yet that the next has to wait for `all_stored`."""
+        ...
+
+    @property
+    def is_all_stored(self) -> bool:
+        """Whether all reports are in the journal."""
         ...
 
     async def all_stored(self) -> None:

@@ -148,6 +148,11 @@ class InvocationRun:
         reports = self._reports
         return len(reports) >= UNSTORED_REPORTS_MAX or sum(reports) >= UNSTORED_ENTRIES_MAX
 
+    @property
+    def is_all_stored(self) -> bool:
+        """See `Run`."""
+        return not self._reports
+
     async def all_stored(self) -> None:
         """See `Run`."""
         while self._reports:

@@ -390,6 +390,7 @@ class LeaderRequests:
         self._take(key, command, committed)
 
     def _take(self, key: int, command: wal.Command, committed: OnCommitted) -> None:
+        self._context.services.portions.note_request(self._loop.time())
         try:
             self._term.take(key, command, committed)
         except RecordTooLarge as error:

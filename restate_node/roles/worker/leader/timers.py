@@ -6,6 +6,8 @@
 All timers are in the table. In memory are only the timers that were proposed and are not applied
 yet, so that none is proposed twice. A timer never fires early by the clock of the cluster.
 
+If all of the first rows are due, they are a backlog, and fire in the portions of a `Pace`.
+
 While the cluster is on hold, no timer fires. So schedules and rate limits continue afterwards as
 they do after an outage.
 
@@ -18,10 +20,10 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.protocol.partition.timer_table import Timer, first_timers
+from restate_node.protocol.partition.timer_table import Timer, first_timers, read_timer
+from restate_node.roles.worker.backlog_pace import CALL_UNITS, Pace
 from restate_node.roles.worker.leader.schedules import Schedules
 from restate_node.roles.worker.leader.term import Term
-from restate_node.roles.worker.leader.timer_window import TimerWindow
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
@@ -31,14 +33,18 @@ from restate_node.types.wal import FireTimer
 
 FIRST_ROWS: Final = 8
 """Most scans find few due timers, and a rate limit causes a hundred scans a second."""
-ROWS_MAX: Final = 64
-"""Also the limit for timers on their way, if the node's `TimerWindow` has room for them."""
-STEPS_MAX: Final = 16
-"""Steps of schedules in one scan. Each takes up to a millisecond."""
+ROWS_MAX: Final = 128
+"""While that many timers are on their way, no further portion follows."""
 SLEEP_MAX_S: Final = 10.0
 """Wall clocks jump: look again now and then."""
 FULL_PAUSE_S: Final = 0.05
 """Until there may be room in the log again."""
+_UNITS: Final = {
+    TimerKind.FORGET: 1,
+    TimerKind.FORGET_JOURNAL: 1,
+    TimerKind.SCHEDULE: 2 * CALL_UNITS,
+}
+"""Each other kind counts as a call."""
 
 
 class Timers:
@@ -51,15 +57,17 @@ class Timers:
         clock: Clock,
         schedules: Schedules,
         is_held: Watch[bool],
-        window: TimerWindow,
+        pace: Pace,
     ) -> None:
-        self._window = window
+        self._pace = pace
         self._is_held = is_held
         self._schedules = schedules
         self._store = store
         self._term = term
         self._clock = clock
         self._proposed: set[bytes] = set()
+        self._portion_end: bytes | None = None
+        """The last timer of the portion that is on its way."""
         self._look = asyncio.Event()
         self._next_ms: int | None = None
         self._is_late = False
@@ -74,8 +82,9 @@ class Timers:
         """The time of the first timer that was not yet due at the last scan, or None."""
         return self._next_ms
 
-    def set(self, at_ms: int) -> None:
+    def set(self, at_ms: int, kind: TimerKind = TimerKind.START) -> None:
         """A timer was set."""
+        self._pace.add(_UNITS.get(kind, CALL_UNITS))
         if self._next_ms is None or at_ms < self._next_ms:
             self._look.set()
 
@@ -83,57 +92,63 @@ class Timers:
         """Records were applied; timers among them are gone."""
         if self._proposed:
             self._look.set()
+        if self._portion_end and read_timer(self._store, self._portion_end) is None:
+            self._portion_end = None
+            self._pace.applied(self._store.partition)
 
     async def run(self) -> None:
         """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
-        try:
-            while True:
-                await self._scan_and_wait()
-        finally:
-            self._window.leave(self)
+        while True:
+            if self._is_held.value:
+                await self._is_held.until(lambda is_held: not is_held)
+            self._look.clear()
+            pause_s = await self._propose_due()
+            try:
+                async with asyncio.timeout(pause_s):
+                    await self._look.wait()
+            except TimeoutError:
+                pass
 
-    async def _scan_and_wait(self) -> None:
-        if self._is_held.value:
-            await self._is_held.until(lambda is_held: not is_held)
-        self._look.clear()
-        pause_s = self._propose_due()
-        try:
-            async with asyncio.timeout(pause_s):
-                await self._look.wait()
-        except TimeoutError:
-            pass
-
-    def _scan(self, now_ms: int) -> list[Timer]:
-        """The first timers, as many as may be on their way. Forgets those that were applied."""
-        rows = FIRST_ROWS
-        timers = first_timers(self._store, rows)
-        if len(timers) == rows and timers[-1].at_ms <= now_ms:
-            rows = min(ROWS_MAX, self._window.share_of(self))
-        else:
-            self._window.leave(self)
-        if (read := max(rows, len(self._proposed))) > FIRST_ROWS:  # The share may have shrunk.
-            timers = first_timers(self._store, read)
-        self._proposed &= {timer.key for timer in timers}
-        return timers[:rows]
-
-    def _propose_due(self) -> float | None:
-        """Propose the due timers. Returns how long to wait, or None if no timer is left."""
-        now_ms = self._clock.unix_ms()
-        timers = self._scan(now_ms)
-        self._next_ms = None
-        self._is_late = bool(timers) and timers[0].at_ms <= now_ms
-        steps = 0
-        for timer in timers:
-            if timer.at_ms > now_ms:
-                self._next_ms = timer.at_ms
-                return min(SLEEP_MAX_S, (timer.at_ms - now_ms) / 1000 + 0.001)
-            if self._term.is_full or steps >= STEPS_MAX:
-                return FULL_PAUSE_S
-            if timer.key in self._proposed:
-                continue
-            self._proposed.add(timer.key)
-            is_step = timer.kind is TimerKind.SCHEDULE
-            steps += is_step
-            command = self._schedules.step(timer, now_ms) if is_step else FireTimer(timer.key)
-            self._term.propose(partition_key_of_id(timer.invocation), command)
+    async def _propose_due(self) -> float | None:
+        """Propose due timers. Returns how long to wait, or None if no timer is left."""
+        due = self._scan(FIRST_ROWS)
+        if due and (self._term.is_full or len(self._proposed) >= ROWS_MAX):
+            return FULL_PAUSE_S
+        if len(due) >= FIRST_ROWS:
+            await self._propose_portion()
+            self._look.set()
+            return None
+        for timer in due:
+            self._propose(timer)
+        if self._next_ms is not None:
+            return min(SLEEP_MAX_S, (self._next_ms - self._clock.unix_ms()) / 1000 + 0.001)
         return SLEEP_MAX_S if self._proposed else None
+
+    async def _propose_portion(self) -> None:
+        pace = self._pace
+        await pace.room(self._store.partition)
+        for timer in self._scan(min(pace.units, ROWS_MAX)):
+            if pace.units <= 0 or self._is_held.value or self._term.is_full:
+                break
+            self._propose(timer)
+            self._portion_end = timer.key
+            pace.units -= _UNITS.get(timer.kind, CALL_UNITS)
+
+    def _scan(self, more: int) -> list[Timer]:
+        """Read the timers that are on their way, and that many more. Returns the due ones among
+        the latter, and forgets those that were applied.
+        """
+        now_ms = self._clock.unix_ms()
+        timers = first_timers(self._store, len(self._proposed) + more)
+        self._proposed &= {timer.key for timer in timers}
+        self._is_late = bool(timers) and timers[0].at_ms <= now_ms
+        self._next_ms = next((timer.at_ms for timer in timers if timer.at_ms > now_ms), None)
+        return [one for one in timers if one.at_ms <= now_ms and one.key not in self._proposed]
+
+    def _propose(self, timer: Timer) -> None:
+        self._proposed.add(timer.key)
+        if timer.kind is TimerKind.SCHEDULE:
+            command = self._schedules.step(timer, self._clock.unix_ms())
+        else:
+            command = FireTimer(timer.key)
+        self._term.propose(partition_key_of_id(timer.invocation), command)

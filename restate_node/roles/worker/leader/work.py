@@ -98,7 +98,7 @@ class LeaderWork:
             context.clock,
             self._schedules,
             services.slots.is_held,
-            context.timer_window,
+            services.portions.of_timers,
         )
         self.outbox = Outbox(
             partition, store, term, context.log, services.partition_table, services.memory.pieces
@@ -160,7 +160,7 @@ class LeaderWork:
             elif type(effect) is Stored:
                 self.invoker.stored(effect)
             elif type(effect) is TimerSet:
-                self._timers.set(effect.at_ms)
+                self._timers.set(effect.at_ms, effect.kind)
             elif type(effect) is Ended:
                 self.requests.ended(effect)
                 self._observer.ended(effect)

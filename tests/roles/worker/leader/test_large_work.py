@@ -6,14 +6,17 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
 
-from restate_node.roles.worker.invoker.attempt import REPORT_ENTRIES_MAX
+from restate_node.roles.worker import backlog_pace
+from restate_node.roles.worker.backlog_pace import CALL_UNITS, SMALL_UNITS, Portions
+from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX, REPORT_ENTRIES_MAX
+from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
-from restate_node.roles.worker.leader.timer_window import NODE_TIMERS_MAX, SHARE_MIN, TimerWindow
 from restate_node.roles.worker.leader.timers import ROWS_MAX
 from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -24,10 +27,13 @@ from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.ids import Version
-from restate_node.types.wal import Envelope, FireTimer
+from restate_node.types.wal import AttemptProgress, Envelope, FireTimer
 from restate_node.wire.wal import decode_record
+from tests.roles.worker import worker_world
 from tests.roles.worker.invocation_playground import Playground, ended, now_ms, submit
 from tests.roles.worker.worker_world import P0, World, run
+
+PORTION_CALLS = SMALL_UNITS // CALL_UNITS
 
 
 @contextmanager
@@ -96,52 +102,134 @@ def test_attempts_wait_until_their_reports_are_applied(
     run(main)
 
 
-@pytest.mark.parametrize(("others", "limit"), [(0, ROWS_MAX), (3, 32), (23, SHARE_MIN)])
+async def answer(_: Conversation) -> bytes:
+    return b"done"
+
+
+def keep_the_loop_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So a portion has the smallest size, and ends only when it is applied."""
+    monkeypatch.setattr(backlog_pace, "LARGE_UNITS", SMALL_UNITS)
+    monkeypatch.setattr(backlog_pace, "BUSY_S_MIN", 0.0)
+    monkeypatch.setattr(backlog_pace, "PORTION_S_MAX", 3600.0)
+
+
+def commands(world: World) -> list[object]:
+    records = (decode_record(memoryview(record)) for record in world.log.records)
+    return [record.command for record in records if isinstance(record, Envelope)]
+
+
+def fired_timers(world: World) -> int:
+    return sum(type(command) is FireTimer for command in commands(world))
+
+
+@pytest.mark.parametrize(("is_busy", "limit"), [(True, PORTION_CALLS), (False, ROWS_MAX)])
 def test_few_timers_are_on_their_way(
-    others: int, limit: int, monkeypatch: pytest.MonkeyPatch
+    is_busy: bool, limit: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Goal: a new call finds few records before it, and each timer fires once. Method: many are due
-    at once, here and in other partitions, while the store takes nothing. Then the share shrinks.
+    at once, while the store takes nothing.
     """
-    windows: list[TimerWindow] = []
-    share_of = TimerWindow.share_of
-
-    def share_beside_others(window: TimerWindow, owner: object) -> int:
-        windows.append(window)
-        for other in range(others):
-            share_of(window, other)
-        return share_of(window, owner)
-
-    async def answer(_: Conversation) -> bytes:
-        return b"done"
 
     async def main(world: World) -> None:
-        nonlocal others
         play = Playground(world, {"A/answer": answer})
         (worker,) = await world.add_workers(1)
         await world.elect(worker)
-        due_ms = now_ms(world) + 60_000
+        due_ms = now_ms(world) + 10_000
         calls = [replace(play.call("A", "answer"), start_at_ms=due_ms) for _ in range(200)]
         for call in calls:
             await submit(worker, call, wait=False)
         with nothing_is_applied():
-            await asyncio.sleep(61)
-            assert fired_timers(world) == limit
-            others = 23
+            await asyncio.sleep(11)
+            assert limit <= fired_timers(world) < 1.25 * limit
         for call in calls:
             assert (await ended(worker, call.id)).outcome == Success(b"done")
         assert fired_timers(world) == len(calls)
-        for other in range(others):
-            windows[0].leave(other)
-        assert share_of(windows[0], "the only backlog") == NODE_TIMERS_MAX
 
-    monkeypatch.setattr(TimerWindow, "share_of", share_beside_others)
+    if is_busy:
+        keep_the_loop_busy(monkeypatch)
     run(main)
 
 
-def fired_timers(world: World) -> int:
-    records = (decode_record(memoryview(record)) for record in world.log.records)
-    return sum(isinstance(one, Envelope) and type(one.command) is FireTimer for one in records)
+@pytest.mark.parametrize("argument", [b"", bytes(3000)], ids=["small", "large"])
+def test_a_large_fan_out_goes_in_portions(argument: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a new call finds few calls before it, and the handler gets all results. Method: after
+    its first calls, a handler makes many at once, while the store takes nothing.
+    """
+    go_on = asyncio.Event()
+
+    async def fan_out(ctx: Conversation) -> bytes:
+        for count in (NEAR_CALLS_MAX + 1, 100):
+            with frames_are_sent_together():
+                calls = [ctx.begin_call("A", "answer", "", argument)[1] for _ in range(count)]
+            assert await ctx.results(*calls) == [Success(b"done")] * count
+            await go_on.wait()
+        return b"done"
+
+    def entries(world: World) -> int:
+        reports = (one for one in commands(world) if isinstance(one, AttemptProgress))
+        return sum(len(report.entries) for report in reports)
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"A/answer": answer, "A/fan_out": fan_out})
+        world.defaults = HandlerDefaults(inactivity_timeout_ms=60_000)
+        (worker,) = await world.add_workers(1)
+        await world.elect(worker)
+        await submit(worker, call := play.call("A", "fan_out"), wait=False)
+        await asyncio.sleep(10)
+        before = entries(world)
+        with nothing_is_applied():
+            go_on.set()
+            await asyncio.sleep(1)
+            assert entries(world) - before == PORTION_CALLS
+        assert (await ended(worker, call.id)).outcome == Success(b"done")
+
+    keep_the_loop_busy(monkeypatch)
+    run(main)
+
+
+def test_a_handler_that_waits_for_each_call_never_waits_for_a_portion(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Goal: only a backlog is slowed down. Method: each wait for a portion would take a minute."""
+
+    async def one_by_one(ctx: Conversation) -> bytes:
+        for _ in range(NEAR_CALLS_MAX + 20):
+            await ctx.call("A", "answer", "", b"")
+        return b"done"
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"A/answer": answer, "A/one_by_one": one_by_one})
+        (worker,) = await world.add_workers(1)
+        await world.elect(worker)
+        began_ms = now_ms(world)
+        await submit(worker, call := play.call("A", "one_by_one"), wait=False)
+        assert (await ended(worker, call.id)).outcome == Success(b"done")
+        assert now_ms(world) - began_ms < 60_000
+
+    keep_the_loop_busy(monkeypatch)
+    monkeypatch.setattr(backlog_pace, "LOOK_S", 60.0)
+    run(main)
+
+
+def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: portions stay small beside clients, and timers fire as fast as they are set. Method:
+    one delayed call, while a backlog waits.
+    """
+    portions, added = Portions(), list[int]()
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"A/answer": answer})
+        (worker,) = await world.add_workers(1)
+        await world.elect(worker)
+        portions.waiting_backlogs = 1
+        delayed = replace(play.call("A", "answer"), start_at_ms=now_ms(world) + 60_000)
+        await submit(worker, delayed, wait=False)
+        assert portions.small_until_s > world.loop.time()
+        assert added == [CALL_UNITS]
+
+    monkeypatch.setattr(portions.of_timers, "add", added.append)
+    monkeypatch.setattr(worker_world, "Services", partial(Services, portions=portions))
+    run(main)
 
 
 async def test_a_backlog_begins_over_many_turns() -> None:

@@ -1,0 +1,46 @@
+"""The calls of an attempt that has made many already.
+
+They go to all partitions, so that they use the whole cluster. And they enter the log in portions,
+so that they leave room for other calls. A handler that waits for each call is never slowed down:
+its previous portion is always applied.
+
+Driven by `attempt`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from restate_node.protocol.invocation.session import EntriesProposed
+from restate_node.protocol.sticky_keys import FanOutKeys
+from restate_node.roles.worker.backlog_pace import CALL_UNITS, Pace
+from restate_node.roles.worker.invoker.commands import WITH_TARGET
+from restate_node.roles.worker.invoker.context import RunContext
+
+
+class FanOut:
+    """Lives as long as its attempt."""
+
+    def __init__(self, context: RunContext) -> None:
+        self.keys = FanOutKeys(context.services.distance, context.rng)
+        self._pace = Pace(context.services.portions)
+        self._partition = context.store.partition
+
+    def all_stored(self) -> None:
+        """The journal has all entries that the attempt has reported."""
+        self._pace.applied(self._partition)
+
+    async def in_portions(
+        self, batch: EntriesProposed, report: Callable[[EntriesProposed], object]
+    ) -> EntriesProposed:
+        """Report the entries of a batch as there is room for them, but return the last portion."""
+        pace, start = self._pace, 0
+        for index, entry in enumerate(batch.entries):
+            if entry.kind not in WITH_TARGET:
+                continue
+            if pace.units <= 0:
+                report(EntriesProposed(batch.entries[start:index], []))
+                start = index
+                await pace.room(self._partition)
+            pace.units -= CALL_UNITS
+        return EntriesProposed(batch.entries[start:], batch.acknowledge)
