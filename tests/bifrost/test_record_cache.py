@@ -58,3 +58,15 @@ def test_the_newest_runs_stay() -> None:
     cache.add(loglet, StoredRun(LogletOffset(5_000), 1, bytes(50_000)))
     assert cache.size_bytes == 0
     assert cache.read(loglet, LogletOffset(4_999), LogletOffset(5_001), 100) == []
+
+
+def test_runs_that_were_read_use_a_quarter() -> None:
+    """Goal: a reader that keeps up costs little memory, and one that falls behind still finds its
+    records. Method: read each run at once, then stop reading."""
+    cache, loglet = RecordCache(120_000), LogletId(1)
+    for offset in map(LogletOffset, range(1, 1_400)):
+        cache.add(loglet, StoredRun(offset, 1, b"x" * 100))
+        if offset < 1_000:
+            assert cache.read(loglet, offset, LogletOffset(offset + 1), 100)
+            assert cache.size_bytes == min(offset * 300, 30_000)
+    assert len(cache.read(loglet, LogletOffset(1_000), LogletOffset(1_400), 1 << 20)) == 400

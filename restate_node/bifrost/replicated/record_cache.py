@@ -4,6 +4,9 @@ The leader of a partition usually writes and reads its own log, so it reads reco
 process had in memory a millisecond ago. Reading them from a log server would double the traffic of
 the append path. One limit in bytes covers all loglets, and the oldest runs are dropped first. The
 cache contains whole store groups, so readers need no rule except "below the global tail".
+
+A run that was read is seldom needed again, except by the backup a few seconds later. So such runs
+are already dropped when a quarter of the limit is used.
 """
 
 from __future__ import annotations
@@ -35,6 +38,12 @@ class _Runs:
     runs: list[StoredRun | None] = field(default_factory=list[StoredRun | None])
     offsets: list[int] = field(default_factory=list[int])
     head: int = 0
+    read_below: int = 0
+    """A reader has received the runs that begin before this offset."""
+
+    @property
+    def is_first_read(self) -> bool:
+        return self.offsets[self.head] < self.read_below
 
     def add(self, run: StoredRun) -> None:
         self.runs.append(run)
@@ -86,8 +95,8 @@ class RecordCache:
         runs.add(run)
         self._order.append(runs)
         self._bytes += size_bytes
-        while self._bytes > self._bytes_max:
-            self._drop_oldest()
+        while self._bytes > self._bytes_max // (4 if self._order[0].is_first_read else 1):
+            self._bytes -= self._order.popleft().drop_first()
 
     def read(
         self, loglet: LogletId, first: LogletOffset, tail: LogletOffset, bytes_max: int
@@ -107,6 +116,7 @@ class RecordCache:
                 break
             bytes_max -= len(run.body)
             found.append(run)
+            runs.read_below = max(runs.read_below, run.first_offset + 1)
         return found
 
     def forget(self, loglet: LogletId) -> None:
@@ -116,9 +126,6 @@ class RecordCache:
             return
         self._bytes -= sum(cost(run) for run in runs.runs if run is not None)
         self._order = deque(other for other in self._order if other is not runs)
-
-    def _drop_oldest(self) -> None:
-        self._bytes -= self._order.popleft().drop_first()
 
 
 def cost(run: StoredRun) -> int:
