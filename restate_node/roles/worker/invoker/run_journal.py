@@ -43,6 +43,18 @@ class RunIsOver(Exception):
     """The tables say that this run is no longer wanted."""
 
 
+class _Ahead:
+    """The first entries of a journal, and their size."""
+
+    def __init__(self) -> None:
+        self.entries: list[Entry] = []
+        self.size_bytes = 0
+        self.has_large = False
+
+
+_NOTHING: Final = _Ahead()
+
+
 class RunJournal:
     """The rows of one run. Its methods raise RunIsOver."""
 
@@ -90,12 +102,12 @@ class RunJournal:
         record = self._record()
         chooses = destination.has_state and not destination.handler.tells_preload
         left = 0 if chooses else ENTRIES_PER_TURN_MAX
-        ahead = await self._read_ahead(left) if record.entries > max(left, 1) else []
+        ahead = await self._read_ahead(left) if record.entries > max(left, 1) else _NOTHING
         if not destination.has_state:
             return await self._with_memory(destination, failures, ahead, None)
         owner, names = owner_of(self._invocation, record), destination.handler.preload
         if chooses:
-            names = await self._preload(destination, owner, ahead)
+            names = await self._preload(destination, owner, ahead.entries)
         with closing(EagerState(self._context, owner, names)) as state:
             await state.read(self._memory)
             return await self._with_memory(destination, failures, ahead, state)
@@ -118,21 +130,21 @@ class RunJournal:
         )
         return () if may_be_lazy and await is_large(self._context, owner) else None
 
-    async def _read_ahead(self, left: int) -> list[Entry]:
+    async def _read_ahead(self, left: int) -> _Ahead:
         """Read all but at most `left` entries, and hold memory for them. They never change."""
-        journal: list[Entry] = []
-        held_bytes = 0
+        ahead = _Ahead()
         while True:
-            entries = self._record().entries
-            if entries - len(journal) <= left:
-                return journal
-            stop = min(entries, len(journal) + ENTRIES_PER_TURN_MAX)
-            page = read_journal(self._context.store, self._invocation, stop, len(journal))
+            entries, start = self._record().entries, len(ahead.entries)
+            if entries - start <= left:
+                return ahead
+            stop = min(entries, start + ENTRIES_PER_TURN_MAX)
+            page = read_journal(self._context.store, self._invocation, stop, start)
             assert page, "a journal has the entries that its record counts"
-            size_bytes = held_bytes + sum(len(entry.payload) for entry in page)
+            size_bytes = ahead.size_bytes + sum(len(entry.payload) for entry in page)
             if self._memory.hold_now(size_bytes):
-                journal += page
-                held_bytes = size_bytes
+                ahead.entries += page
+                ahead.size_bytes = size_bytes
+                ahead.has_large |= any(MARK in entry.payload for entry in page)
                 if stop < entries:
                     await asyncio.sleep(0)
             else:
@@ -140,12 +152,12 @@ class RunJournal:
                 await self._memory.hold(size_bytes)
 
     async def _with_memory(
-        self, destination: Destination, failures: int, ahead: list[Entry], state: EagerState | None
+        self, destination: Destination, failures: int, ahead: _Ahead, state: EagerState | None
     ) -> SessionBegin:
         """Read the rest, again if need be, until memory is held for exactly what was read."""
         while True:
-            beginning = self._read_rest(destination, failures, ahead, state)
-            if self._memory.hold_now(size_bytes := _payload_bytes(beginning)):
+            beginning = self._read_rest(destination, failures, ahead.entries, state)
+            if self._memory.hold_now(size_bytes := _payload_bytes(beginning, ahead)):
                 return beginning
             del beginning  # others need the memory, and the journal may change meanwhile
             await self._memory.hold(size_bytes)
@@ -179,10 +191,11 @@ class RunJournal:
         return self._known_record or self.read_record()
 
 
-def _payload_bytes(beginning: SessionBegin) -> int:
+def _payload_bytes(beginning: SessionBegin, ahead: _Ahead) -> int:
     """The size of journal and state together. Large values are sent piece by piece."""
-    size_bytes, has_large = len(beginning.state), MARK in beginning.state
-    for entry in beginning.journal:
+    size_bytes = ahead.size_bytes + len(beginning.state)
+    has_large = ahead.has_large or MARK in beginning.state
+    for entry in beginning.journal[len(ahead.entries) :]:
         size_bytes += len(entry.payload)
         has_large |= MARK in entry.payload
     return size_bytes + (PIECE_BYTES if has_large else 0)
