@@ -35,15 +35,13 @@ FIRST_ROWS: Final = 8
 """Most scans find few due timers, and a rate limit causes a hundred scans a second."""
 ROWS_MAX: Final = 128
 """While that many timers are on their way, no further portion follows."""
+STEPS_MAX: Final = 16
+"""Steps of schedules in one turn of the loop. Each takes up to a millisecond."""
 SLEEP_MAX_S: Final = 10.0
 """Wall clocks jump: look again now and then."""
 FULL_PAUSE_S: Final = 0.05
 """Until there may be room in the log again."""
-_UNITS: Final = {
-    TimerKind.FORGET: 1,
-    TimerKind.FORGET_JOURNAL: 1,
-    TimerKind.SCHEDULE: 2 * CALL_UNITS,
-}
+_UNITS: Final = {TimerKind.FORGET: 1, TimerKind.FORGET_JOURNAL: 1}
 """Each other kind counts as a call."""
 
 
@@ -83,8 +81,9 @@ class Timers:
         return self._next_ms
 
     def set(self, at_ms: int, kind: TimerKind = TimerKind.START) -> None:
-        """A timer was set."""
-        self._pace.add(_UNITS.get(kind, CALL_UNITS))
+        """A timer was set. A schedule has only one, so it cannot make a backlog grow."""
+        if kind is not TimerKind.SCHEDULE:
+            self._pace.add(_UNITS.get(kind, CALL_UNITS))
         if self._next_ms is None or at_ms < self._next_ms:
             self._look.set()
 
@@ -125,7 +124,7 @@ class Timers:
         return SLEEP_MAX_S if self._proposed else None
 
     async def _propose_portion(self) -> None:
-        pace = self._pace
+        pace, steps = self._pace, 0
         await pace.room(self._store.partition)
         for timer in self._scan(min(pace.units, ROWS_MAX)):
             if pace.units <= 0 or self._is_held.value or self._term.is_full:
@@ -133,6 +132,9 @@ class Timers:
             self._propose(timer)
             self._portion_end = timer.key
             pace.units -= _UNITS.get(timer.kind, CALL_UNITS)
+            if (steps := steps + (timer.kind is TimerKind.SCHEDULE)) == STEPS_MAX:
+                await asyncio.sleep(0)
+                break
 
     def _scan(self, more: int) -> list[Timer]:
         """Read the timers that are on their way, and that many more. Returns the due ones among

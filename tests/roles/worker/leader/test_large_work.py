@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +18,7 @@ from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX, REPORT_ENT
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
 from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
-from restate_node.roles.worker.leader.timers import ROWS_MAX
+from restate_node.roles.worker.leader.timers import ROWS_MAX, Timers
 from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreBusy
@@ -26,6 +27,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.schema import HandlerDefaults, Schema
+from restate_node.types.execution.timers import TimerKind
 from restate_node.types.ids import Version
 from restate_node.types.wal import AttemptProgress, Envelope, FireTimer
 from restate_node.wire.wal import decode_record
@@ -230,6 +232,19 @@ def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(portions.of_timers, "add", added.append)
     monkeypatch.setattr(worker_world, "Services", partial(Services, portions=portions))
     run(main)
+
+
+@pytest.mark.parametrize(
+    ("kind", "units"),
+    [(TimerKind.SLEEP, CALL_UNITS), (TimerKind.FORGET, 1), (TimerKind.SCHEDULE, 0)],
+)
+def test_a_new_timer_makes_room_for_its_kind(kind: TimerKind, units: int) -> None:
+    """Goal: schedules with the same moment stay in small portions, though each step sets a timer.
+    Method: a table.
+    """
+    pace = Portions().of_timers
+    Timers(Mock(), Mock(), Mock(), Mock(), Watch(False), pace).set(0, kind)
+    assert pace.units == units
 
 
 async def test_a_backlog_begins_over_many_turns() -> None:
