@@ -14,8 +14,8 @@ NAME=node-3 node 4
 start 4
 aborts 4 "$LINE"
 
-step "Restarting the node that owned the id: the same line."
-if has_ended 3; then unset "PIDS[3]"; else stop 3; fi
+step "The node that owned the id ends. After its restart, it prints the same line."
+aborts 3 "another process runs as N3"
 start 3
 aborts 3 "$LINE"
 
