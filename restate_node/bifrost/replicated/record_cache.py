@@ -42,7 +42,7 @@ class _Runs:
     """A reader has received the runs that begin before this offset."""
 
     @property
-    def is_first_read(self) -> bool:
+    def oldest_was_read(self) -> bool:
         return self.offsets[self.head] < self.read_below
 
     def add(self, run: StoredRun) -> None:
@@ -95,7 +95,7 @@ class RecordCache:
         runs.add(run)
         self._order.append(runs)
         self._bytes += size_bytes
-        while self._bytes > self._bytes_max // (4 if self._order[0].is_first_read else 1):
+        while self._bytes > self._bytes_max // (4 if self._order[0].oldest_was_read else 1):
             self._bytes -= self._order.popleft().drop_first()
 
     def read(

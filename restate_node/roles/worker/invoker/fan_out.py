@@ -33,7 +33,7 @@ class FanOut:
     async def in_portions(
         self, batch: EntriesProposed, report: Callable[[EntriesProposed], object]
     ) -> EntriesProposed:
-        """Report the entries of a batch as there is room for them, but return the last portion."""
+        """Report a batch portion by portion, except the last one, which the caller reports."""
         pace, start = self._pace, 0
         for index, entry in enumerate(batch.entries):
             if entry.kind not in WITH_TARGET:

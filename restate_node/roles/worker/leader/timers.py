@@ -81,7 +81,9 @@ class Timers:
         return self._next_ms
 
     def set(self, at_ms: int, kind: TimerKind = TimerKind.START) -> None:
-        """A timer was set. A schedule has only one, so it cannot make a backlog grow."""
+        """A timer was set, which makes room for a due one. That of a schedule only replaces its
+        previous timer, so it makes none.
+        """
         if kind is not TimerKind.SCHEDULE:
             self._pace.add(_UNITS.get(kind, CALL_UNITS))
         if self._next_ms is None or at_ms < self._next_ms:
