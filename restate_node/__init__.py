@@ -8,7 +8,7 @@ from restate_node.former_paths import FormerPaths
 if TYPE_CHECKING:
     from restate_node.embedding import embedded as embedded
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 RESTATE_VERSION = "1.7.12"
 """The release of Restate whose interfaces and formats this node implements. Clients compare it."""

@@ -25,6 +25,8 @@ class Format(IntEnum):
     """Release 0.3.0."""
     FOURTH = 4
     """Release 0.4.0."""
+    FIFTH = 5
+    """Release 0.5.0."""
 
 
 @unique
