@@ -50,7 +50,29 @@ def failure_of_pause(
     last = last_event(tables, invocation, record)
     if last is None or last.kind != PAUSED:
         return None
+    if _is_overcome(counts_before_pause(tables, invocation, record)):
+        return None
     return _content(invocation, last).get(LAST_FAILURE)
+
+
+def counts_before_pause(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> FailureCounts | None:
+    """The counts of the failure that precedes the event of the pause."""
+    return failure_counts(tables, invocation, record.with_(events=max(0, record.events - 1)))
+
+
+def present_failure(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> dict[str, Any] | None:
+    """The last failed attempt, unless the handler has got further since."""
+    if _is_overcome(failure_counts(tables, invocation, record)):
+        return None
+    return last_transient_error(tables, invocation, record)
+
+
+def _is_overcome(counts: FailureCounts | None) -> bool:
+    return counts is not None and counts.since_entry == 0
 
 
 def last_transient_error(

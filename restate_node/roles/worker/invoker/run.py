@@ -163,6 +163,8 @@ class InvocationRun:
         """Write a report of an attempt."""
         if self._failures is not None and (events := self._failures.reported(progress)):
             progress = replace(progress, events=events)
+        if self._failures is not None and not self._failures.is_failing:
+            self.last_failure = None
         self._write(progress)
 
     def _write(self, progress: AttemptProgress) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
-from restate_node.protocol.partition.journal_events import failure_of_pause, last_transient_error
+from restate_node.protocol.partition.journal_events import failure_of_pause, present_failure
 from restate_node.protocol.partition.journal_table import read_entry
 from restate_node.protocol.partition.operations import operations_of
 from restate_node.protocol.partition.stages import Stage
@@ -61,7 +61,7 @@ def _is_failing(tables: TableReader, invocation: RawInvocationId, record: Invoca
         case Stage.PAUSED:
             return failure_of_pause(tables, invocation, record) is not None
         case Stage.INVOKED | Stage.READY:
-            return last_transient_error(tables, invocation, record) is not None
+            return present_failure(tables, invocation, record) is not None
         case _:
             return False
 

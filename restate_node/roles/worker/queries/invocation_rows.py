@@ -24,9 +24,10 @@ from restate_node.protocol.partition.invocation_groups import IndexReader
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocation_table import InvocationRecord, decode_invocation
 from restate_node.protocol.partition.journal_events import (
+    counts_before_pause,
     failure_counts,
     failure_of_pause,
-    last_transient_error,
+    present_failure,
 )
 from restate_node.protocol.partition.lifecycle import arrivals
 from restate_node.protocol.partition.operations import NOTED, operations_of, restarted_as
@@ -37,6 +38,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
 from restate_node.types import introspection as sql
+from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import (
     Failure,
     Origin,
@@ -87,7 +89,7 @@ def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Val
     values = _stored(invocation, record, wanted)
     if record.stage is Stage.PAUSED and wanted & _ATTEMPTS:
         failure = failure_of_pause(view.store, invocation, record)
-        values |= {} if failure is None else columns_of_description(failure)
+        values |= _stored_failure(failure, counts_before_pause(view.store, invocation, record))
     if record.target.scope and wanted & _ATTEMPTS:
         values |= _backoff(view, invocation, record)
     if run is not None and wanted & _ATTEMPTS:
@@ -294,11 +296,15 @@ def _backoff(view: View, invocation: RawInvocationId, record: InvocationRecord) 
     ticket = read_ticket(view.store, invocation)
     if ticket is None or ticket.backoff is None:
         return {}
-    failure = last_transient_error(view.store, invocation, record)
-    described: Values = {} if failure is None else columns_of_description(failure)
-    if (counts := failure_counts(view.store, invocation, record)) is not None:
-        described = {**described, "last_failure_count": counts.in_step}
+    failure = present_failure(view.store, invocation, record)
+    described = _stored_failure(failure, failure_counts(view.store, invocation, record))
     return {**described, "retry_count": ticket.backoff.retry_count, "next_retry_at": ticket.due_ms}
+
+
+def _stored_failure(failure: Values | None, counts: FailureCounts | None) -> Values:
+    if failure is None:
+        return {}
+    return {**columns_of_description(failure), "last_failure_count": counts and counts.in_step}
 
 
 def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:
