@@ -16,16 +16,11 @@ import socket
 import sys
 import traceback
 from contextlib import suppress
-from typing import Final
 
+from restate_node.runtime import python_sdk
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
-
-SDK_LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
-"""They log a traceback for each failed attempt, and for each replay that a check ends.
-`call_feed` prints each kind of failure once.
-"""
 
 
 def load(target: str) -> AsgiApplication:
@@ -78,9 +73,12 @@ def main(target: str, descriptor: str) -> None:
     listening = socket.socket(fileno=int(descriptor))
     listening.setblocking(False)
     listening.set_inheritable(False)
-    for name in SDK_LOGGERS:
+    for name in python_sdk.LOGGERS:  # `call_feed` prints each kind of failure once.
         logging.getLogger(name).addFilter(lambda record: not record.exc_info)
-    asyncio.run(serve(load(target), listening))
+    application = load(target)
+    if (warning := python_sdk.why_too_old()) is not None:
+        print(warning, file=sys.stderr)
+    asyncio.run(serve(application, listening))
 
 
 if __name__ == "__main__":

@@ -11,11 +11,11 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from restate_node.embedding.errors import EmbeddingError
 from restate_node.embedding.kept_link import KeptLink
-from restate_node.runtime.asgi_calls import endpoint_of
+from restate_node.runtime import python_sdk
 from restate_node.types.embedding import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
 
 if TYPE_CHECKING:
@@ -74,12 +74,6 @@ class LinkedIngress:
 async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClient:
     """The client, with the application's codec for values. Raises EmbeddingError."""
     try:
-        from restate.client import Client
-    except ImportError as error:
-        raise EmbeddingError(
-            "the client of the SDK is not installed: pip install 'restate-sdk[client]'"
-        ) from error
-    codec: Any = getattr(endpoint_of(application), "journal_value_codec", None)
-    if codec is not None and not hasattr(codec, "encode"):
-        codec = await codec()
-    return Client(cast(Any, ingress), journal_codec=codec)
+        return await python_sdk.new_client(ingress, application)
+    except python_sdk.UnusableSdk as error:
+        raise EmbeddingError(str(error)) from error

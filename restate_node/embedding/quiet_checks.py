@@ -9,11 +9,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
-from typing import Final
 
+from restate_node.runtime import python_sdk
 from restate_node.types.embedding import CHECK_HEADER
-
-SDK_LOGGERS: Final = ("restate.server", "restate.server_context", "restate.vm")
 
 _is_check = ContextVar("is_check", default=False)
 
@@ -22,7 +20,7 @@ def quiet_if_check(headers: Iterable[Sequence[str]]) -> None:
     """Call this in the task that answers the request with these headers."""
     if any(name == CHECK_HEADER for name, _ in headers):
         _is_check.set(True)
-        for name in SDK_LOGGERS:
+        for name in python_sdk.LOGGERS:
             logging.getLogger(name).addFilter(_is_wanted)
 
 

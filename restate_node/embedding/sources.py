@@ -10,7 +10,7 @@ import zlib
 from contextlib import suppress
 from pathlib import Path
 
-from restate_node.runtime.asgi_calls import endpoint_of
+from restate_node.runtime import python_sdk
 
 
 def source_digests(application: object) -> dict[str, str]:
@@ -34,6 +34,5 @@ def source_digests(application: object) -> dict[str, str]:
 
 
 def _packages_with_handlers(application: object) -> set[str]:
-    services = getattr(endpoint_of(application), "services", {}).values()
-    functions = (handler.fn for service in services for handler in service.handlers.values())
+    functions = python_sdk.handler_functions(application)
     return {getattr(function, "__module__", "").partition(".")[0] for function in functions}

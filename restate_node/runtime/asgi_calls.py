@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterable
-from typing import Any
 from urllib.parse import unquote
 
 from restate_node.runtime.asgi import Message, Scope
@@ -29,13 +28,6 @@ def why_no_application(given: object) -> str | None:
     except ValueError:
         pass  # its signature is unknown
     return None
-
-
-def endpoint_of(application: object) -> Any:
-    """The SDK's `Endpoint`, or None. `restate.app` returns a closure over it."""
-    if not inspect.isfunction(application):
-        return None
-    return inspect.getclosurevars(application).nonlocals.get("endpoint")
 
 
 def request_scope(method: str, target: str, headers: Iterable[tuple[str, str]]) -> Scope:

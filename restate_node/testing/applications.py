@@ -10,15 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Any
 
+from restate_node.runtime.python_sdk import Serdes, serdes_of
 from restate_node.runtime.simulated.hosts import Death, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing.asgi import AsgiApplication, AsgiService, check_application
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import Processes
-from restate_node.testing.payloads import serdes_in
 
 VirtualClock = Callable[[], int]
 
@@ -46,9 +45,9 @@ class Application:
         self._delay_s = 0.0
         self._traffic = 0
 
-    def serdes(self, service: str, handler: str) -> Any:
+    def serdes(self, service: str, handler: str) -> Serdes | None:
         """The SDK's serdes of one of its handlers, or None."""
-        return serdes_in(self._application, service, handler)
+        return serdes_of(self._application, service, handler)
 
     @property
     def is_up(self) -> bool:

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 import msgspec
 from pydantic import BaseModel, TypeAdapter
 
-from restate_node.runtime.asgi_calls import endpoint_of
+from restate_node.runtime.python_sdk import Serdes
 
 JSON: Final = "application/json"
 _ANY: Final = TypeAdapter[Any](Any)
@@ -29,8 +29,7 @@ class Payloads:
 
     content_type: str | None = JSON
     """That of its result."""
-    serdes: Any = None
-    """The SDK's `HandlerIO`."""
+    serdes: Serdes | None = None
     argument: object = None
     """That of the call. Its type shows which form of the result the test expects."""
 
@@ -42,7 +41,7 @@ class Payloads:
             return argument
         if self.serdes is not None:
             with suppress(AttributeError, TypeError):  # Not the serde's type: a dict for a model.
-                if isinstance(body := self.serdes.input_serde.serialize(argument), bytes):
+                if isinstance(body := self.serdes.input.serialize(argument), bytes):
                     return body
         return json.dumps(argument, default=_plain).encode()
 
@@ -63,10 +62,10 @@ class Payloads:
         """The result as a model, or as the user's own serde reads it. Otherwise None."""
         if not result or self.serdes is None:
             return None
-        serde = self.serdes.output_serde
-        if not _is_of_sdk(serde):
+        serde = self.serdes.output
+        if self.serdes.has_own_output:
             return serde.deserialize(result)
-        if _is_model(getattr(serde, "model", None)):
+        if _is_model(self.serdes.output_type):
             # A model with aliases or excluded fields may reject the JSON that it has written.
             with suppress(ValueError, msgspec.DecodeError):
                 return serde.deserialize(result)
@@ -101,12 +100,6 @@ class Returned(dict[str, Any]):
         return not self == other
 
 
-def serdes_in(application: object, service: str, handler: str) -> Any:
-    """The `HandlerIO` of a handler, or None."""
-    found = getattr(endpoint_of(application), "services", {}).get(service)
-    return getattr(getattr(found, "handlers", {}).get(handler), "handler_io", None)
-
-
 def json_or_bytes(value: bytes) -> Any:
     """Decode JSON. Other data is returned as bytes."""
     if not value:
@@ -115,10 +108,6 @@ def json_or_bytes(value: bytes) -> Any:
         return json.loads(value)
     except ValueError:
         return value
-
-
-def _is_of_sdk(serde: object) -> bool:
-    return type(serde).__module__ == "restate.serde"
 
 
 def _is_model(given: object) -> bool:

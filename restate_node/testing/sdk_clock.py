@@ -13,13 +13,12 @@ which is accurate to some milliseconds.
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from functools import wraps
 from typing import Any, Final
 
+from restate_node.runtime import python_sdk
 from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.types.execution.attempts import ServiceFrame
 from restate_node.types.execution.journal import MessageType
@@ -84,17 +83,7 @@ def substitutions(virtual_ms: Callable[[], int]) -> list[Substitution]:
     """The replacements in the SDK for Python, if it is loaded: they record durations and give
     handlers the virtual time.
     """
-    machine = sys.modules.get("restate.vm")
-    context = sys.modules.get("restate.server_context")
-    if machine is None or context is None:
-        return []
-    wrapper: Any = getattr(machine, "VMWrapper", None)
-    clock = _Clock(virtual_ms)
-    return [
-        Substitution(wrapper, "sys_sleep", _noting_sleep),
-        Substitution(wrapper, "sys_send", _noting_send),
-        Substitution(context, "time", lambda _: clock),
-    ]
+    return [Substitution(*patch) for patch in python_sdk.clock_patches(_note, _Clock(virtual_ms))]
 
 
 class _Clock:
@@ -108,24 +97,6 @@ class _Clock:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(time, name)
-
-
-def _noting_sleep(inner: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(inner)
-    def sys_sleep(self_: Any, millis: int, *arguments: Any, **named: Any) -> Any:
-        return inner(self_, _note(millis), *arguments, **named)
-
-    return sys_sleep
-
-
-def _noting_send(inner: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(inner)
-    def sys_send(*arguments: Any, **named: Any) -> Any:
-        if named.get("delay"):
-            named["delay"] = _note(named["delay"])
-        return inner(*arguments, **named)
-
-    return sys_send
 
 
 def _note(duration_ms: int) -> int:

@@ -13,6 +13,7 @@ from contextvars import copy_context
 from importlib import import_module
 from typing import Any, TypeVar
 
+from restate_node.runtime import python_sdk
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.substitution import Original, Substitution, around, replaced
@@ -36,8 +37,8 @@ class LibraryThreads:
         if "anyio" in sys.modules:
             backend = import_module("anyio._backends._asyncio").AsyncIOBackend
             yield replaced(backend, "run_sync_in_worker_thread", self._run_on_loop)
-        if "restate" in sys.modules and (database := _sessions_database()) is not None:
-            yield around(database, "_settled", self._await_database)
+        if (wait := python_sdk.database_wait()) is not None:
+            yield around(*wait, self._await_database)
 
     async def _run_on_loop(self, job: Callable[..., T], arguments: Iterable[Any], **_: object) -> T:
         return await self._loop.run_in_executor(None, copy_context().run, job, *arguments)
@@ -49,12 +50,3 @@ class LibraryThreads:
             return await settled(answer)
         finally:
             self._waiting.remove(process)
-
-
-def _sessions_database() -> object | None:
-    """The SDK's module, if this release has it. A test may import it later, so this does it now."""
-    try:
-        database = import_module("restate.sessions._database")
-    except ImportError:
-        return None
-    return database if hasattr(database, "_settled") else None

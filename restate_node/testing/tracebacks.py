@@ -8,7 +8,8 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Final
 
-SDK_LOGGERS: Final = ("restate.server", "restate.sessions._driver")
+from restate_node.runtime import python_sdk
+
 RECORDS_MAX: Final = 100
 
 
@@ -35,12 +36,12 @@ class Tracebacks(logging.Filter):
     @contextmanager
     def held_back(self) -> Generator[None]:
         """Log what is left of them after the block."""
-        for name in SDK_LOGGERS:
+        for name in python_sdk.LOGGERS:
             logging.getLogger(name).addFilter(self)
         try:
             yield
         finally:
-            for name in SDK_LOGGERS:
+            for name in python_sdk.LOGGERS:
                 logging.getLogger(name).removeFilter(self)
             for record in self._first.values():
                 logging.getLogger(record.name).handle(record)

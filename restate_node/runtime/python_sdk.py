@@ -1,0 +1,159 @@
+"""Holds all uses of the insides of Restate's SDK for Python: for the embedded node, for
+`restate-node dev`, and for the clusters of tests.
+
+Each function works with all releases from `OLDEST` on. Slow tests run the oldest and the newest
+one. An application of another SDK has no handlers and no serdes here.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial, wraps
+from importlib import import_module
+from typing import Any, Final, TypeAlias
+
+OLDEST: Final = (0, 18)
+LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
+"""They log a traceback for each failed attempt, and for each replay that a check ends."""
+
+Function: TypeAlias = Callable[..., Any]
+Patch: TypeAlias = tuple[object, str, Callable[[Any], Any]]
+"""An owner, the name of its attribute, and what makes the replacement from the attribute."""
+
+
+class UnusableSdk(Exception):
+    """The SDK is missing, incomplete or too old. The message is one line with the remedy."""
+
+
+@dataclass(frozen=True, slots=True)
+class Serdes:
+    """How a handler reads its argument and writes its result."""
+
+    input: Any
+    output: Any
+
+    @property
+    def has_own_input(self) -> bool:
+        """Whether the user has written the serde of the argument."""
+        return not _is_of_sdk(self.input)
+
+    @property
+    def has_own_output(self) -> bool:
+        """Whether the user has written the serde of the result."""
+        return not _is_of_sdk(self.output)
+
+    @property
+    def output_type(self) -> object:
+        """The class that a serde of the SDK reads the result as, or None."""
+        return getattr(self.output, "model", None)
+
+
+def why_too_old() -> str | None:
+    """One line with the remedy, if this process has loaded an SDK from before `OLDEST`."""
+    from importlib import metadata
+
+    try:
+        release = metadata.version("restate-sdk") if "restate" in sys.modules else None
+    except metadata.PackageNotFoundError:  # A copy within the application has no version.
+        release = None
+    if release is None or tuple(map(int, re.findall(r"\d+", release))) >= OLDEST:
+        return None
+    oldest = ".".join(map(str, OLDEST))
+    return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
+
+
+async def new_client(http: object, application: object) -> Any:
+    """The SDK's `RestateClient`, with the application's codec for values. It calls
+    `http.post(path, headers=…, content=…)`. Raises UnusableSdk.
+    """
+    try:
+        import_module("restate")
+        if (reason := why_too_old()) is not None:
+            raise UnusableSdk(reason)
+        client = import_module("restate.client").Client
+    except ImportError as error:
+        raise UnusableSdk(
+            "the client of the SDK is not installed: pip install 'restate-sdk[client]'"
+        ) from error
+    codec = getattr(_endpoint_of(application), "journal_value_codec", None)
+    if codec is None:
+        return client(http)  # Before 1.0.5 there are no codecs, and no argument for one.
+    return client(http, journal_codec=codec if hasattr(codec, "encode") else await codec())
+
+
+def handler_functions(application: object) -> list[Function]:
+    """The user's function of each handler."""
+    services = _services_of(application).values()
+    return [handler.fn for service in services for handler in service.handlers.values()]
+
+
+def serdes_of(application: object, service: str, handler: str) -> Serdes | None:
+    """The serdes of a handler, or None if the application lacks it."""
+    handlers = getattr(_services_of(application).get(service), "handlers", {})
+    formats = getattr(handlers.get(handler), "handler_io", None)
+    return None if formats is None else Serdes(formats.input_serde, formats.output_serde)
+
+
+def clock_patches(convert_ms: Callable[[int], int], clock: object) -> list[Patch]:
+    """What passes the duration of each sleep and delayed call through `convert_ms`, and puts
+    `clock` in the place of the module `time`. Empty if the SDK is not loaded.
+    """
+    machine = getattr(sys.modules.get("restate.vm"), "VMWrapper", None)
+    patches: list[Patch] = [
+        (machine, "sys_sleep", partial(_converting_sleep, convert_ms)),
+        (machine, "sys_send", partial(_converting_send, convert_ms)),
+        (sys.modules.get("restate.server_context"), "time", lambda _: clock),
+    ]
+    return [patch for patch in patches if hasattr(patch[0], patch[1])]
+
+
+def database_wait() -> tuple[object, str] | None:
+    """The owner and the name of the coroutine function in which a session waits for the thread of
+    its database. None if the SDK is not loaded, or has no sessions.
+    """
+    if "restate" not in sys.modules:
+        return None
+    try:
+        database = import_module("restate.sessions._database")
+    except ImportError:
+        return None
+    return (database, "_settled") if hasattr(database, "_settled") else None
+
+
+def _endpoint_of(application: object) -> Any:
+    """The SDK's `Endpoint`, or None. `restate.app` returns a closure over it."""
+    if not inspect.isfunction(application):
+        return None
+    return inspect.getclosurevars(application).nonlocals.get("endpoint")
+
+
+def _services_of(application: object) -> dict[str, Any]:
+    return getattr(_endpoint_of(application), "services", {})
+
+
+def _is_of_sdk(serde: object) -> bool:
+    return type(serde).__module__ == "restate.serde"
+
+
+def _converting_sleep(convert_ms: Callable[[int], int], inner: Function) -> Function:
+    @wraps(inner)
+    def sys_sleep(machine: Any, millis: int, *arguments: Any, **named: Any) -> Any:
+        return inner(machine, convert_ms(millis), *arguments, **named)
+
+    return sys_sleep
+
+
+def _converting_send(convert_ms: Callable[[int], int], inner: Function) -> Function:
+    @wraps(inner)
+    def sys_send(*arguments: Any, **named: Any) -> Any:
+        if named.get("delay"):
+            named["delay"] = convert_ms(named["delay"])
+        return inner(*arguments, **named)
+
+    return sys_send
