@@ -9,6 +9,9 @@ scopes, rules, schedules and a backlog, and snapshots beside a trimmed log.
 
 `stored/format-3-killed.tar.gz` was written by 963fe1da, by a host with two members. It also holds
 blob files, the names of operators, updated schedules, rates per day, and a backup.
+
+`stored/format-4-killed.tar.gz` was written by 51db0a69, by an embedded node. It also holds
+counts of failed attempts, moved and restarted invocations, events, and an exported journal.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from restate_node.wire.journal_files import read_journals
 from tests.process.node_processes import NodeProcess, end, eventually, http
 
 pytestmark = pytest.mark.process
@@ -44,12 +48,14 @@ def unpack(name: str, directory: Path) -> None:
 
 
 @contextmanager
-def started(name: str, tmp_path: Path, *keys: str, without: str = "") -> Iterator[NodeProcess]:
+def started(
+    name: str, tmp_path: Path, *keys: str, without: str = "", node_name: str = "n1"
+) -> Iterator[NodeProcess]:
     """A node of this release on a copy of the directory."""
     unpack(name, tmp_path)
     if without:
         shutil.rmtree(tmp_path / without)
-    node = NodeProcess(tmp_path, "n1", [*keys, "default-num-partitions = 4"])
+    node = NodeProcess(tmp_path, node_name, [*keys, "default-num-partitions = 4"])
     try:
         yield node.start().wait_ready()
     finally:
@@ -155,3 +161,24 @@ def check_format_3(node: NodeProcess, expected: dict[str, Any]) -> None:
     for schedule in expected["schedules"]:
         found = json.loads(http(f"{node.admin}/schedules/{schedule['name']}")[1])
         assert all(schedule.get(key) in (None, found.get(key)) for key in DEFINITION)
+
+
+@pytest.mark.parametrize("without", ["", pytest.param("data/embedded/db", marks=pytest.mark.slow)])
+def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.4.0, from its stores, and from its log. How: as above."""
+    held = "worker.disable-scheduler = true"
+    with started("format-4-killed", tmp_path, held, without=without, node_name="embedded") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        assert rows.keys() >= set(expected["invocations"])
+        for row in rows.values():
+            row["operations_json"] = json.loads(row.get("operations_json") or "null")
+        for name, former in expected["rows"].items():
+            assert {column: rows[former["id"]].get(column) for column in former} == former, name
+        counts = f"SELECT failure_count FROM sys_journal_events WHERE id = '{expected['stubborn']}'"
+        assert query(node, counts)[0] == {"failure_count": 3}
+        hooks = query(node, "SELECT * FROM state WHERE service_name = 'Alerts'")
+        events = {row["service_key"]: json.loads(row["value_utf8"]) for row in hooks}
+        assert events == expected["delivered"]
+    with (tmp_path / "misfit.journal").open("rb") as file:
+        assert [str(journal.target) for journal in read_journals(file)] == ["Fragile/change"]

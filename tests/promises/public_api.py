@@ -1,8 +1,8 @@
 """Lists the public API that `docs/upgrading.md` names: for each owner, the names that it has.
 
-    python -m tests.promises.public_api > tests/promises/public_api_0.4.0.txt
+    python -m tests.promises.public_api > tests/promises/public_api_0.5.0.txt
 
-records it for a release. It imports modules by the paths that all releases have.
+records it for a release. Run it on the code of that release.
 """
 
 from __future__ import annotations
@@ -52,10 +52,21 @@ INGRESS_PATHS = (
     ),
 )
 SIGNAL = "sign_1bJnwnn5rGgdJ6nbTu23UgwVUvUlvuhk1AAAAEQ"
+CLIENT_METHODS = (
+    "scope",
+    *(
+        f"{kind}_{verb}"
+        for kind in ("service", "object", "workflow", "generic")
+        for verb in ("call", "send")
+    ),
+)
+INTERNAL = ("thread",)
+"""Members of the embedded node that only our own code calls."""
 
 
 def public_api() -> dict[str, set[str]]:
-    parts = (_programs, _restatectl, _options, _routes, _tables, _metrics, _testing)
+    of_nodes = (_programs, _restatectl, _options, _routes, _tables, _metrics, _documents)
+    parts = (*of_nodes, _testing, _embedding)
     return {owner: set(names) for part in parts for owner, names in part()}
 
 
@@ -136,20 +147,41 @@ def _metrics() -> Listing:
             yield f"metric {metric.name}", metric.labels
 
 
+def _documents() -> Listing:
+    files, incidents = _module("wire.journal_files"), _module("types.execution.incidents")
+    yield "journal file", files._Line.__struct_encode_fields__
+    yield "journal file, entry", files._EntryInFile.__struct_encode_fields__
+    yield "event of a hook", incidents.Incident.__struct_encode_fields__
+    yield "codes of findings", (code.text for code in _module("protocol.diagnosis.catalog").Code)
+
+
 def _testing() -> Listing:
-    testing = _module("testing")
-    for name in testing.__all__:
-        value = getattr(testing, name)
-        members = [each for each in dir(value) if each[0] != "_"] if inspect.isclass(value) else []
-        members = [each for each in members if not hasattr(Exception, each)]
-        yield f"testing.{name}", [*members, *_parameters(value)]
-        for member in members:
-            if parameters := _parameters(getattr(value, member, None)):
-                yield f"testing.{name}.{member}", parameters
+    yield from _exported("testing")
     yield (
         "fixtures",
         (name for name in ("restate", "restate_seed") if name in vars(_module("testing.plugin"))),
     )
+
+
+def _embedding() -> Listing:
+    yield "restate_node.embedded", _parameters(import_module("restate_node").embedded)
+    for owner, names in _exported("embedding"):
+        if owner != "embedding.BlockingClient":
+            yield owner, (name for name in names if name not in INTERNAL)
+    client = object.__new__(_module("embedding").BlockingClient)
+    yield "embedding.BlockingClient", (name for name in CLIENT_METHODS if hasattr(client, name))
+
+
+def _exported(package: str) -> Listing:
+    module = _module(package)
+    for name in module.__all__:
+        value = getattr(module, name)
+        members = [each for each in dir(value) if each[0] != "_"] if inspect.isclass(value) else []
+        members = [each for each in members if not hasattr(Exception, each)]
+        yield f"{package}.{name}", [*members, *_parameters(value)]
+        for member in members:
+            if parameters := _parameters(getattr(value, member, None)):
+                yield f"{package}.{name}.{member}", parameters
 
 
 def _parameters(function: Any) -> list[str]:

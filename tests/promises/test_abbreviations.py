@@ -1,4 +1,4 @@
-"""Each abbreviation of a command that 0.3.0 accepts keeps its meaning.
+"""Each abbreviation of a command that a release since 0.3.0 accepts keeps its meaning.
 
 If a new command makes one ambiguous, add that abbreviation as an alias of its former command.
 """
@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
 from typer.main import get_command
 
 from restate_node.ctl.app import build_app
@@ -37,9 +38,10 @@ def meanings(targets: Mapping[str, str]) -> set[tuple[str, str]]:
     return found
 
 
-def test_abbreviations_stay() -> None:
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_abbreviations_stay(release: str) -> None:
     """Goal: scripts keep working. How: all prefixes of the names and aliases of that release."""
-    former = json.loads(Path(__file__).with_name("commands_0.3.0.json").read_text("utf-8"))
+    former = json.loads(Path(__file__).with_name(f"commands_{release}.json").read_text("utf-8"))
     today = dict(groups(get_command(build_app())))
     assert ("re", "replicated-loglet") in meanings(former["restatectl"])
     lost = {path: meanings(targets) - meanings(today[path]) for path, targets in former.items()}
