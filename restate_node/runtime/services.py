@@ -126,6 +126,8 @@ class FailureCause(Enum):
     """A retry may succeed."""
     FAILED = "the function failed"
     ABORTED = "aborted"
+    LEFT = "left"
+    """The worker has left in order. The attempt may begin again at once, and it is no failure."""
     NOT_EMBEDDED = "not embedded"
     """The deployment is that of an embedded application, and this node is an ordinary one."""
 

@@ -5,8 +5,8 @@
 Only an attempt brings the result of a step. An invocation that is suspended until then waits for
 itself: it never runs again, and an object's key stays locked. It makes no difference what else is
 awaited. In "all of step 2 and a sleep" the sleep is not enough, and in "the first of step 2 and a
-sleep" the step must have its chance. So such a suspension is a failed attempt, and the next attempt
-executes the step.
+sleep" the step must have its chance. So such a suspension only ends the attempt, and the next
+one executes the step.
 
 SDKs do this when a step hangs, or takes longer than the inactivity timeout.
 """

@@ -40,6 +40,7 @@ _PASSING: Final = (
     FailureCause.CLOSED,
     FailureCause.RESET,
     FailureCause.GOAWAY,
+    FailureCause.LEFT,
     FailureCause.BUSY,
 )
 """The service does not listen yet, or its former process closed an open connection."""

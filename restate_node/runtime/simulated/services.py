@@ -323,13 +323,13 @@ class SimServices:
         self._services[uri] = service
         self._known.add(uri)
 
-    def stop(self, uri: str) -> None:
+    def stop(self, uri: str, cause: FailureCause = FailureCause.CLOSED) -> None:
         """Stop listening at an address, and break its running exchanges."""
         self._services.pop(uri, None)
         for exchange, (where, _) in list(self._exchanges.items()):
             if where == uri:
                 self.trace(f"stop {uri}")
-                exchange.lose(FailureCause.CLOSED, "the service closed the connection")
+                exchange.lose(cause, "the service closed the connection")
 
     def mount(self, incarnation: Incarnation) -> SimServiceTransport:
         """The port for one incarnation."""

@@ -24,6 +24,7 @@ import msgspec
 
 from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation import session as said
+from restate_node.protocol.invocation.interruptions import Interrupted, obeys_request_to_suspend
 from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import Stored
@@ -88,7 +89,7 @@ class Reported(msgspec.Struct, frozen=True):
     """The attempt has reported the end of the run to the log; the state machine does the rest."""
 
 
-AttemptResult: TypeAlias = Reported | AttemptFailure
+AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure
 
 
 def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
@@ -297,7 +298,7 @@ class Attempt:
         """Report entries that arrived together in one record."""
         entries: list[ProposedEntry] = []
         end: RunEnd | None = None
-        failure: AttemptFailure | None = None
+        failure: AttemptFailure | Interrupted | None = None
         for event in events:
             if isinstance(event, said.EntriesProposed):
                 entries += map(self._proposed, event.entries)
@@ -309,6 +310,8 @@ class Attempt:
                 self.awaiting = event.point
             elif isinstance(event, said.AttemptSuspended):
                 end = Suspended(event.point, self._entries_read_at_suspension())
+            elif self._asked_to_suspend and obeys_request_to_suspend(event.failure):
+                failure = Interrupted(event.failure)
             else:
                 failure = event.failure
         if end is None and failure is None and self._holds(entries):
@@ -408,7 +411,9 @@ class Attempt:
             left_s = self._timeout_s()
         self._context.timeouts.set(max(left_s, 0.001), self._look)
 
-    def _why(self, error: ServiceError) -> AttemptFailure:
+    def _why(self, error: ServiceError) -> AttemptFailure | Interrupted:
+        if error.cause is FailureCause.LEFT:
+            return Interrupted(AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE))
         if error.cause is FailureCause.NOT_EMBEDDED:  # Like a busy service, it uses up no retries.
             return AttemptFailure(
                 500, str(error), next_retry_delay_ms=UNSERVED_PAUSE_MS, error_code=ErrorCode.BUSY

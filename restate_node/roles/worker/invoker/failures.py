@@ -73,13 +73,16 @@ class Failures:
         self.counts = FailureCounts(in_step=self.counts.in_step)
         return self._stored_counts()
 
-    def add(self, failure: AttemptFailure) -> tuple[bool, tuple[JournalEvent, ...]]:
+    def add(
+        self, failure: AttemptFailure, *, is_interruption: bool
+    ) -> tuple[bool, tuple[JournalEvent, ...]]:
         """Count a failure. Returns whether the handler's policy limits its retries, and the events
         to store. Equal failures at one place of the journal share an event.
         """
         course = Course.UNKNOWN if self._headway is None else self._headway.course
         last = self._last if self.is_failing else None
-        limited, has_new_entries = is_limited(failure, course), self._has_new_entries
+        limited = not is_interruption and is_limited(failure, course)
+        has_new_entries = self._has_new_entries
         self.counts = counted(
             self.counts, last, failure, limited=limited, has_new_entries=has_new_entries
         )

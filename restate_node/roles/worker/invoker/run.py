@@ -1,13 +1,14 @@
 """One run of an invocation on its leader: attempts, until one of them gets to an end.
 
     ┌▶ attempt ─▶ ended or suspended ─▶ reported: done
+    ├──────┼────▶ interrupted
     │      └────▶ failed ─▶ retry policy ─┬▶ pause ─┐       paused or killed ─▶ reported: done
     └─────────────────────────────────────┴─────────┘
 
 The next attempt begins only when all reports of the former one are stored, because it replays them.
 The run counts the reports that were stored.
 
-Drives `protocol.invocation.retry`.
+Drives `protocol.invocation.retry` and `protocol.invocation.interruptions`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,11 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node.cluster.destination import Destination
+from restate_node.protocol.invocation.interruptions import (
+    RESTART_INTERVAL_MS,
+    Interrupted,
+    Interruptions,
+)
 from restate_node.protocol.invocation.retry import (
     Kill,
     NextStep,
@@ -31,7 +37,7 @@ from restate_node.protocol.invocation.retry import (
 )
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.roles.worker.invoker.attempt import Attempt, Reported
+from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.events import paused
@@ -104,6 +110,7 @@ class InvocationRun:
         """Only a run that waits needs these two."""
         self.attempt: Attempt | None = None
         self._failures: Failures | None = None
+        self._interruptions: Interruptions | None = None
         self.last_failure: AttemptFailure | None = None
         self.last_start_ms: int | None = None
         self.next_retry_ms: int | None = None
@@ -129,11 +136,12 @@ class InvocationRun:
                     result = await self._try()
                 else:
                     result = await self._try_in_span(spans)
-                if isinstance(result, Reported):
+                if isinstance(result, Interrupted):
+                    await self._wait_after_interruption(result.reason)
+                elif not isinstance(result, Reported):
+                    await self._wait_after_failure(result)
+                if self._end is not None:
                     return
-                if self._end_after(result):
-                    return
-                await self._wait_for_retry()
         except RunIsOver:
             return
         finally:
@@ -206,7 +214,7 @@ class InvocationRun:
 
     # ------------------------------------------------------------ attempts
 
-    async def _try_in_span(self, spans: InvocationSpans) -> Reported | AttemptFailure:
+    async def _try_in_span(self, spans: InvocationSpans) -> AttemptResult:
         span = self._span = spans.attempt(self.invocation, self._journal.read_record())
         result = None
         try:
@@ -216,7 +224,7 @@ class InvocationRun:
             self._span = None
             span.end(result if isinstance(result, AttemptFailure) else None)
 
-    async def _try(self) -> Reported | AttemptFailure:
+    async def _try(self) -> AttemptResult:
         record = self._journal.begin_attempt()
         self._target, began_s = record.target, self._observer.attempt_began()
         if record.events and self._failures is None:
@@ -245,6 +253,8 @@ class InvocationRun:
         if self._context.logs_attempts():
             outcome = type(result).__name__.lower()
             logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
+        if self._interruptions and attempt.has_reported and not destination.handler.is_session:
+            self._interruptions.advanced()  # A session starts over, whatever it has reported.
         if attempt.has_reported and (failing := self._context.services.failing).causes:
             failing.reached(self._called(record.target))
             if self._failures is None or not self._failures.is_failing:
@@ -280,11 +290,22 @@ class InvocationRun:
         text = f"internal error ({type(error).__name__}): the log of the leader has the details"
         return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
-    def _end_after(self, failure: AttemptFailure) -> bool:
-        """Note the failure; True when it ends the run."""
+    async def _wait_after_interruption(self, reason: AttemptFailure) -> None:
+        self._interruptions = self._interruptions or Interruptions()
+        if (pause_s := self._interruptions.add(self._context.loop.time())) is None:
+            shown = replace(reason, next_retry_delay_ms=RESTART_INTERVAL_MS)
+            await self._wait_after_failure(shown, is_interruption=True)
+        else:
+            await asyncio.sleep(pause_s)
+            await self.all_stored()
+
+    async def _wait_after_failure(
+        self, failure: AttemptFailure, *, is_interruption: bool = False
+    ) -> None:
+        """Note the failure. Then report the end of the run, or wait for the next attempt."""
         record = self._journal.read_record()
         self._failures = self._failures or Failures(self.invocation, record, self._context)
-        limited, events = self._failures.add(failure)
+        limited, events = self._failures.add(failure, is_interruption=is_interruption)
         self.last_failure = failure
         counts, jitter = self._failures.counts, self._context.rng.random()
         step = next_step(
@@ -313,13 +334,12 @@ class InvocationRun:
                 self.next_retry_ms = self._context.clock.unix_ms() + delay_ms
                 if events:
                     self._note(events, None)
-                return False
+                await self._wait_for_retry()
             case PauseInvocation():
                 self._note((*events, paused(failure)), Paused())
             case Kill():
                 code = failure.code if failure.code in HTTP_ERRORS else ATTEMPT_FAILED
                 self._note(events, Failed(Failure(code, failure.message)))
-        return True
 
     def _note(self, events: tuple[JournalEvent, ...], end: RunEnd | None) -> None:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))

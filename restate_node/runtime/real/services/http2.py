@@ -170,6 +170,7 @@ class Http2Connection(asyncio.Protocol):
         """Whether the connection accepts no more streams."""
         self._farewell = ""
         """What the peer's GOAWAY said."""
+        self._cause_of_loss = FailureCause.CLOSED
         self._tick: asyncio.TimerHandle | None = None
         self._idle_since = self._last_heard = self.loop.time()
         self._ping_sent = 0.0
@@ -332,9 +333,8 @@ class Http2Connection(asyncio.Protocol):
             self._flush_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        cause = FailureCause.GOAWAY if self._farewell else FailureCause.CLOSED
         detail = "the service closed the connection" if exc is None else f"connection lost: {exc}"
-        self._lost(self.peer.broken(cause, self._farewell or detail))
+        self._lost(self.peer.broken(self._cause_of_loss, self._farewell or detail))
 
     def _control(self, event: Reset | Window | SettingsChanged | Pong | Goaway) -> None:
         match event:
@@ -420,6 +420,9 @@ class Http2Connection(asyncio.Protocol):
         name = code_name(goaway.code)
         detail = " ".join(f"the service is leaving (GOAWAY {name}) {goaway.text}".split())
         self._farewell = detail
+        if self._cause_of_loss is FailureCause.CLOSED:  # A second GOAWAY may only answer our ping.
+            is_orderly = goaway.code == ErrorCode.NO_ERROR
+            self._cause_of_loss = FailureCause.LEFT if is_orderly else FailureCause.GOAWAY
         refused = [s for n, s in self._streams.items() if n > goaway.last_stream]
         for stream in refused:
             stream.failed(self.peer.unreachable(FailureCause.GOAWAY, detail))

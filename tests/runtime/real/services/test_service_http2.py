@@ -234,8 +234,9 @@ async def test_goaway_of_a_server_that_forgets() -> None:
     async with http2_server(plan) as uri, transport() as client:
         exchange = await client.open(EndpointAddress(uri), STALLED)
         exchange.finish()
-        with pytest.raises(ExchangeBroken, match="leaving"):
+        with pytest.raises(ExchangeBroken, match="leaving") as caught:
             await exchange.response()
+        assert caught.value.cause is FailureCause.LEFT
 
 
 @limited

@@ -1,0 +1,60 @@
+"""Decides what follows an attempt that the server or an orderly stop has ended.
+
+    interrupted ─▶ again at once ─▶ interrupted ─▶ again, at most once a second ─▶ … ─▶ shown
+
+An interruption never uses up a retry. But an invocation that is only ever interrupted never ends,
+so it is then shown like one that fails.
+
+Driven by `roles.worker.invoker.run`.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+import msgspec
+
+from restate_node.types.execution.attempts import AttemptFailure, ErrorCode, FailureBehavior
+from restate_node.types.execution.journal import MessageType
+
+RESTART_INTERVAL_MS: Final = 1000
+UNSHOWN_MAX: Final = 5
+"""Interruptions in a row that are not shown as failures."""
+
+
+class Interrupted(msgspec.Struct, frozen=True):
+    """The attempt has ended through no fault of the handler."""
+
+    reason: AttemptFailure
+
+
+def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
+    """Whether this end of an attempt is an SDK's way to stop when the server asks it to.
+
+    A handler that cannot wait for anything stored has two: it suspends with an open step, or, as a
+    session does, reports an error outside of any step and asks for the next attempt at once.
+    """
+    if failure.related_command_type == MessageType.RUN_COMMAND:
+        return failure.error_code is ErrorCode.ATTEMPT_FAILED
+    return failure.next_retry_delay_ms == 0 and failure.behavior is FailureBehavior.RETRY
+
+
+class Interruptions:
+    """Those of one run."""
+
+    def __init__(self) -> None:
+        self._in_row = 0
+        self._restarted_s = -inf
+
+    def add(self, now_s: float) -> float | None:
+        """Count one. Returns the seconds until the next attempt, or None if it must be shown."""
+        self._in_row += 1
+        if self._in_row > UNSHOWN_MAX:
+            return None
+        self._restarted_s = max(now_s, self._restarted_s + RESTART_INTERVAL_MS / 1000)
+        return self._restarted_s - now_s
+
+    def advanced(self) -> None:
+        """The handler has got further."""
+        self._in_row = 0

@@ -1,0 +1,114 @@
+"""Attempts that the server or an orderly stop has ended. Each handler is allowed one attempt."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from itertools import pairwise
+
+import pytest
+
+from restate_node.protocol.invocation.interruptions import UNSHOWN_MAX, obeys_request_to_suspend
+from restate_node.protocol.invocation.own_steps import suspended_too_soon
+from restate_node.runtime.services import FailureCause
+from restate_node.sim.workloads.tiny_sdk import Conversation, Hangs, Suspends
+from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
+from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.journal import MessageType, Step
+from restate_node.types.options.choices import OnAttemptsExhausted
+from restate_node.types.options.retry import InvocationRetryOptions
+from tests.roles.worker.invocation_playground import URI, Playground, column, ended, submit
+from tests.roles.worker.worker_world import World, run
+from tests.waiting import until
+
+ONCE = InvocationRetryOptions(attempts_max=1, on_attempts_max=OnAttemptsExhausted.KILL)
+
+
+@pytest.mark.parametrize(
+    ("failure", "obeys"),
+    [
+        (AttemptFailure(500, "a session stops", next_retry_delay_ms=0), True),
+        (suspended_too_soon(Step(1, "render")), True),
+        (AttemptFailure(500, "an exception"), False),
+        (AttemptFailure(500, "later", next_retry_delay_ms=1), False),
+        (AttemptFailure(500, "", next_retry_delay_ms=0, behavior=FailureBehavior.PAUSE), False),
+        (
+            AttemptFailure(
+                500, "a step", related_command_type=MessageType.RUN_COMMAND, next_retry_delay_ms=0
+            ),
+            False,
+        ),
+    ],
+)
+def test_answers_to_the_request_to_suspend(failure: AttemptFailure, obeys: bool) -> None:
+    """Goal: a real error stays a failure after the inactivity timeout. Method: a table."""
+    assert obeys_request_to_suspend(failure) is obeys
+
+
+@pytest.mark.parametrize("stop", ["service leaves", "service crashes", "leader changes"])
+def test_only_a_crash_uses_up_an_attempt(stop: str) -> None:
+    """Goal: an orderly stop is no failure. Method: stop the first attempt in each way."""
+    attempts: list[float] = []
+    go_on = asyncio.Event()
+
+    async def work(ctx: Conversation) -> bytes:
+        attempts.append(asyncio.get_running_loop().time())
+        await go_on.wait()
+        return b"done"
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"Greeter/work": work}, ONCE)
+        worker, other = await world.add_workers(2)
+        await world.elect(worker)
+        call = play.call("Greeter", "work")
+        await submit(worker, call, wait=False)
+        await until(lambda: attempts)
+        if stop == "leader changes":
+            await world.elect(worker := other)
+        else:
+            world.services.stop(URI, FailureCause.LEFT if "leaves" in stop else FailureCause.CLOSED)
+            world.services.serve(URI, play.service)
+        if stop != "service crashes":
+            await until(lambda: len(attempts) == 2)
+            assert await column(worker, call.id, "last_failure") is None
+        if stop == "service leaves":
+            assert attempts[1] - attempts[0] < 0.2
+        go_on.set()
+        is_done = (await ended(worker, call.id)).outcome == Success(b"done")
+        assert is_done is (stop != "service crashes")
+
+    run(main, 1)
+
+
+def test_endless_interruptions_are_paced_and_shown() -> None:
+    """Goal: no hot loop, no silence, and no retry used. Method: a step that hangs until the
+    inactivity timeout, many times in a row.
+    """
+    attempts: list[float] = []
+
+    def step() -> bytes:
+        attempts.append(asyncio.get_running_loop().time())
+        if len(attempts) <= 2 * UNSHOWN_MAX:
+            raise Hangs
+        return b"done"
+
+    async def work(ctx: Conversation) -> bytes:
+        if len(attempts) < 2 * UNSHOWN_MAX:
+            with suppress(Suspends):
+                await ctx.signal("never")  # Ends when the server asks to suspend.
+        return await ctx.run(step)
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"Greeter/work": work}, ONCE)
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        call = play.call("Greeter", "work")
+        await submit(worker, call, wait=False)
+        await until(lambda: len(attempts) == UNSHOWN_MAX, within_s=60)
+        assert await column(worker, call.id, "last_failure") is None
+        await until(lambda: len(attempts) > UNSHOWN_MAX + 1, within_s=60)
+        assert "inactivity timeout" in str(await column(worker, call.id, "last_failure"))
+        assert (await ended(worker, call.id)).outcome == Success(b"done")
+        assert min(later - earlier for earlier, later in pairwise(attempts[1:-1])) > 0.9
+
+    run(main, 1)
