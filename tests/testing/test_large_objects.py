@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 
 import pytest
@@ -49,6 +50,13 @@ async def resize(ctx: sdk.ObjectContext, count: int) -> list[int | None]:
     return [first, len(await ctx.state_keys())]
 
 
+@store.handler()
+async def together(ctx: sdk.ObjectContext, count: int) -> int:
+    nap = ctx.sleep(timedelta(milliseconds=50))
+    _, *values = await asyncio.gather(nap, *(ctx.get(f"k{number}") for number in range(count)))
+    return sum(values)
+
+
 pytestmark = pytest.mark.restate(app=sdk.app([store]))
 
 
@@ -83,3 +91,13 @@ async def test_the_size_changes_between_attempts(
     """Goal: the replay fits. Method: the handler resizes its object, and is suspended."""
     await restate.call("Store/a/fill", before)
     assert await reads_of(restate, "Store/a/resize", after) == ([1, after], kind)
+
+
+@pytest.mark.parametrize("count", [1, 3, 60])
+async def test_tasks_that_read_at_once_do_not_stall(restate: Cluster, count: int) -> None:
+    """Goal: no task of the SDK sleeps on its answer until the inactivity timeout. Method: gather
+    lazy reads and a short sleep.
+    """
+    await restate.call("Store/a/fill", LARGE)
+    async with asyncio.timeout(1):
+        assert await restate.call("Store/a/together", count) == sum(range(count))

@@ -39,6 +39,7 @@ from restate_node.roles.worker.invoker.commands import (
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.fan_out import FanOut
+from restate_node.roles.worker.invoker.nudges import LAZY_READS, PYTHON_SDK, Nudges
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
     Exchange,
@@ -139,6 +140,7 @@ class Attempt:
         """The beginnings of steps that are not reported yet."""
         self._calls = 0
         self._fan_out: FanOut | None = None
+        self._nudges: Nudges | None = None
         self._last_activity = 0.0
         self._asked_to_suspend = False
         self._is_aborted = False
@@ -192,6 +194,8 @@ class Attempt:
             self._session = None
             if self._sender is not None:
                 self._sender.close()
+            if self._nudges is not None:
+                self._nudges.close()
             self._context.timeouts.cancel(self._look)
             if self._held:
                 self._take_held()
@@ -214,6 +218,8 @@ class Attempt:
             del self._acknowledge[:count]
         if data := b"".join(out):
             sender.send(data)
+            if self._nudges is not None:
+                self._nudges.notified(effect.notifications)
 
     # ------------------------------------------------------------ the conversation
 
@@ -353,6 +359,9 @@ class Attempt:
 
     def _proposed(self, entry: Entry) -> ProposedEntry:
         check(entry.kind, self._destination.handler)
+        if entry.kind in LAZY_READS and self._needs_nudges():
+            self._nudges = self._nudges or Nudges(self._loop, self._nudge)
+            self._nudges.asked()
         if entry.kind not in WITH_TARGET:
             return ProposedEntry(entry.kind, entry.payload)
         meaning = self._context.services.journal.meaning(entry)
@@ -386,6 +395,17 @@ class Attempt:
         return self.entries_read if has_all else self._replayed
 
     # ------------------------------------------------------------ silence
+
+    def _needs_nudges(self) -> bool:
+        """A session reads its input in a task of its own."""
+        is_python = (self.server or "").startswith(PYTHON_SDK)
+        return is_python and not self._destination.handler.is_session
+
+    def _nudge(self) -> None:
+        if (session := self._session) is not None and session.may_send and self._sender:
+            kind = MessageType.GET_LAZY_STATE_COMPLETION
+            nudge = self._context.services.journal.completion(kind, 0, None)
+            self._sender.send(session.notify(nudge))
 
     def _timeout_s(self) -> float:
         handler = self._destination.handler
