@@ -62,6 +62,7 @@ class Feature(Enum):
     DRILLS = Format.FOURTH, "leaders hash their rows for a drill (`messages.backups.HashStore`)"
     HOOKS = Format.FOURTH, "events for the hooks of failures (`protocol.partition.incidents`)"
     RESTARTS = Format.FOURTH, "links of restarts, and workflows under new keys (`wal.Restart`)"
+    PASSED_EVENTS = Format.FIFTH, "events for hooks that go to the caller first (`wal.PassEvent`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

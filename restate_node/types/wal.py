@@ -294,6 +294,17 @@ class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-ho
     hook: Hook | None = None
 
 
+class PassEvent(Whole, frozen=True, tag="pass-event"):
+    """A callee has failed, and its caller decides whether the hook gets this event. `caller_seed`
+    is as `waiter_seed` in `Respond`.
+    """
+
+    since = Feature.PASSED_EVENTS.since
+    caller: RawInvocationId
+    caller_seed: int | None
+    event: Invocation
+
+
 class Notify(Whole, frozen=True, tag="notify"):
     """Send a signal to an invocation."""
 
@@ -510,6 +521,7 @@ Command: TypeAlias = (
     | DrainBacklog
     | AttemptProgress
     | AttemptProgressWithHook
+    | PassEvent
     | Notify
     | NotifyInPieces
     | Respond

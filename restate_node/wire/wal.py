@@ -27,6 +27,7 @@ from restate_node.types.wal import (
     COUNTS,
     PRODUCER_ID_BYTES,
     AttemptProgress,
+    AttemptProgressWithHook,
     BackingOff,
     ChangeRules,
     ChangeSchedule,
@@ -68,6 +69,8 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
         for entry in command.entries:
             if entry.kind == _COMPLETE_PROMISE:  # Format 4 notes when a promise was completed.
                 needed = max(needed, Feature.RESTARTS.since)
+    if type(command) is AttemptProgressWithHook and known >= Feature.PASSED_EVENTS.since:
+        needed = max(needed, Feature.PASSED_EVENTS.since)
     return _PREFIXES[needed] + payload
 
 

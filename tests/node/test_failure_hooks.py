@@ -112,6 +112,28 @@ async def quiet(_: restate.Context) -> None:
     raise restate.TerminalError("no hook")
 
 
+@shop.handler(metadata={"on-failure": ""})
+async def unhooked(ctx: restate.Context, way: str) -> None:
+    if way == "deeper":
+        await ctx.service_call(unhooked, "fails")
+    elif way == "forgives":
+        with pytest.raises(restate.TerminalError):
+            await ctx.service_call(reject, None)
+    else:
+        await ctx.service_call(reject, None)
+
+
+@shop.handler()
+async def late(ctx: restate.Context) -> None:
+    await ctx.sleep(timedelta(seconds=5))
+    raise restate.TerminalError("too late", status_code=410)
+
+
+@shop.handler()
+async def leave(ctx: restate.Context) -> None:
+    ctx.service_call(late, None)
+
+
 @shop.handler(metadata={"on-failure": "Pager/page"})
 async def loud(_: restate.Context) -> None:
     raise restate.TerminalError("own hook")
@@ -150,6 +172,10 @@ def events_after(act: Callable[[testing.Cluster], Awaitable[object]]) -> list[Ev
         ("pay", "loop", [("pay", "failed", 402, "charge", 1)]),
         ("forgive", None, []),
         ("quiet", None, []),
+        ("unhooked", "fails", [("reject", "failed", 400, None, 1)]),
+        ("unhooked", "deeper", [("reject", "failed", 400, None, 1)]),
+        ("unhooked", "forgives", []),
+        ("leave", None, [("late", "failed", 410, None, 1)]),
     ],
 )
 def test_events(handler: str, argument: str | None, expected: list[tuple[object, ...]]) -> None:
@@ -232,6 +258,19 @@ def test_a_storm_is_summed_up_in_the_log() -> None:
             assert last.id in pause
 
     testing.run(scenario)
+
+
+def test_a_removed_handler_keeps_its_hook() -> None:
+    """Goal: its delayed call is announced when it is paused. Method: a release without it."""
+
+    async def act(cluster: testing.Cluster) -> None:
+        await cluster.send("Shop/reject", delay=timedelta(minutes=1))
+        smaller = restate.Service("Shop", metadata=HOOKED)
+        smaller.handler("other")(reject.__wrapped__)
+        await cluster.register(restate.app([alerts, smaller]))
+        await asyncio.sleep(2 * 60 * 60)
+
+    assert [(e["target"], e["status"]) for e in events_after(act)] == [("Shop/reject", "paused")]
 
 
 def test_a_missing_hook() -> None:

@@ -31,16 +31,19 @@ class FoundHook(NamedTuple):
     retention: Retention
 
 
-def hook_name(
-    schema: Schema, defaults: HandlerDefaults, target: Target, deployment: str | None
-) -> str:
+def hook_name(schema: Schema, defaults: HandlerDefaults, target: Target) -> str:
     """The hook of an invocation; empty if it has none. The latest revision decides, so a new hook
-    also covers the invocations that are open. If that lacks the handler, their deployment does.
+    also covers the invocations that are open. A removed handler keeps the hook that it had last,
+    unless that was its service's, and the service names another one now.
     """
-    service, handler = target.service, target.handler
-    found = schema.handler(service, handler, defaults)
-    found = found or schema.handler(service, handler, defaults, deployment)
-    return defaults.on_failure if found is None else found.on_failure
+    if (found := schema.handler(target.service, target.handler, defaults)) is not None:
+        return found.on_failure
+    revisions = (each.services.get(target.service) for each in schema.deployments.values())
+    having = [service for service in revisions if service and target.handler in service.handlers]
+    last = max(having, key=lambda service: service.revision, default=None)
+    parts = last and last.handlers[target.handler], schema.service(target.service), last
+    names = (part.metadata[ON_FAILURE] for part in parts if part and ON_FAILURE in part.metadata)
+    return next(names, defaults.on_failure)
 
 
 def find_hook(

@@ -3,6 +3,12 @@
     last report of a run ─▶ Incident ─┬▶ effect: the leader logs and counts it
                                       └▶ event for the hook: a call, in the same transaction
 
+A chain of calls sends one event. So the event of a failed callee first goes to its caller:
+
+    the caller has ended already                ─▶ the event is sent
+    it succeeds, or fails and has its own hook  ─▶ the event is dropped
+    it fails and has no hook                    ─▶ the event is its own
+
 The event is a message like any call between partitions, so it arrives exactly once. Operators
 do not end a run by a report, so what they kill or pause causes no incident.
 
@@ -15,13 +21,25 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.protocol.partition.invocation_table import (
+    InvocationRecord,
+    Waiter,
+    read_invocation,
+)
 from restate_node.protocol.partition.journal_events import (
     failure_counts,
     last_transient_error,
 )
-from restate_node.protocol.partition.journal_table import read_entry, read_notification
+from restate_node.protocol.partition.journal_table import (
+    read_entry,
+    read_notification,
+    read_passed_event,
+    write_passed_event,
+)
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.tables import read_format
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, NO_FAILURES
 from restate_node.types.execution.incidents import MESSAGE_CHARACTERS_MAX, Incident
 from restate_node.types.execution.invocations import (
@@ -47,8 +65,8 @@ from restate_node.types.wal import (
     AttemptProgress,
     AttemptProgressWithHook,
     Failed,
-    Hook,
     Invoke,
+    PassEvent,
     Paused,
 )
 
@@ -84,33 +102,63 @@ def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord
         None if record.caller is None else id_text(record.caller.invocation),
     )
     machine.effects.append(incident)
+    if (event := _event_for(machine, report, record, incident)) is None:
+        return
+    if is_paused or (caller := _receiver_of_failure(record)) is None:
+        _send(machine, event)
+    elif read_format(machine.rows, machine.partition.id) >= Feature.PASSED_EVENTS.since:
+        passed = PassEvent(caller.invocation, caller.waiter_seed, event)
+        machine.send(partition_key_of_id(caller.invocation), passed)
+
+
+def take_passed_event(machine: Machine, command: PassEvent) -> None:
+    """Keep the event until the caller ends. If it has ended, nobody else can report the failure."""
+    record = read_invocation(machine.rows, command.caller)
+    if (
+        record is None
+        or record.stage is Stage.COMPLETED
+        or command.caller_seed not in (None, record.random_seed)
+    ):
+        _send(machine, command.event)
+    else:
+        machine.put(write_passed_event(command.caller, command.event))
+
+
+def is_for_hook(record: InvocationRecord) -> bool:
+    """Not if a hook has caused the call, which could go on forever."""
+    return record.origin is not Origin.HOOK
+
+
+def _event_for(
+    machine: Machine, report: AttemptProgress, record: InvocationRecord, incident: Incident
+) -> Invocation | None:
+    """The event for the invocation's own hook. Without one, a failure takes that of a callee."""
     hook = report.hook if isinstance(report, AttemptProgressWithHook) else None
-    if hook is not None and is_for_hook(record, is_paused=is_paused):
-        _send_event(machine, hook, Caller(invocation, record.target), incident)
-
-
-def is_for_hook(record: InvocationRecord, *, is_paused: bool) -> bool:
-    """Not if a hook has caused the call, which could go on forever. Nor if a handler receives the
-    failure: then one error would be reported for each call of a chain.
-    """
-    is_awaited = record.caller is not None and record.caller.completion is not None
-    is_received = is_awaited or any(waiter.is_call for waiter in record.waiters)
-    return record.origin is not Origin.HOOK and (is_paused or not is_received)
-
-
-def _send_event(machine: Machine, hook: Hook, source: Caller, incident: Incident) -> None:
-    event = Invocation(
+    if hook is None or not is_for_hook(record):
+        is_failure = incident.status == "failed"
+        return read_passed_event(machine.rows, report.invocation) if is_failure else None
+    return Invocation(
         hook.invocation,
         hook.target,
         msgspec.json.encode(incident),
         _HEADERS,
         Origin.HOOK,
-        source,
+        Caller(report.invocation, record.target),
         retention=hook.retention,
         created_at_ms=machine.now_ms,
         random_seed=int.from_bytes(hook.invocation[-8:], "big"),
     )
-    machine.send(partition_key_of_id(hook.invocation), Invoke(event))
+
+
+def _receiver_of_failure(record: InvocationRecord) -> Caller | Waiter | None:
+    """The first handler that has called the invocation, and asked for the result."""
+    if record.caller is not None and record.caller.completion is not None:
+        return record.caller
+    return next((waiter for waiter in record.waiters if waiter.is_call), None)
+
+
+def _send(machine: Machine, event: Invocation) -> None:
+    machine.send(partition_key_of_id(event.id), Invoke(event))
 
 
 def _of_attempts(

@@ -17,7 +17,12 @@ from restate_node.protocol.partition.tables import (
 )
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.attempts import FailureCounts
-from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, id_text
+from restate_node.types.execution.invocations import (
+    RAW_ID_BYTES,
+    Invocation,
+    RawInvocationId,
+    id_text,
+)
 from restate_node.types.execution.journal import (
     CompletionId,
     Entry,
@@ -33,6 +38,7 @@ POINT_READS_MAX: Final = 4
 _INDEX: Final = struct.Struct(">I")
 _HEAD: Final = struct.Struct(">HQ")
 _COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
+_PASSED_EVENT: Final = b"\x03"
 
 
 class JournalRow(msgspec.Struct, frozen=True, gc=False):
@@ -115,6 +121,22 @@ def read_notification(
     """The index of a notification; None when it has not come."""
     raw = tables.get(NOTIFICATION + invocation + _identity(identity))
     return None if raw is None else _INDEX.unpack(raw)[0]
+
+
+def write_passed_event(invocation: RawInvocationId, event: Invocation) -> Mutation:
+    """Keep the hook's event for the last callee that failed. It lies among the notifications, and
+    is deleted with them. Since format 5.
+    """
+    return Mutation(NOTIFICATION + invocation + _PASSED_EVENT, _encode(event))
+
+
+def read_passed_event(tables: TableReader, invocation: RawInvocationId) -> Invocation | None:
+    """The event of `write_passed_event`, if there is one. Raises CorruptTable."""
+    raw = tables.get(NOTIFICATION + invocation + _PASSED_EVENT)
+    try:
+        return None if raw is None else msgspec.msgpack.decode(raw, type=Invocation)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"the event kept for {id_text(invocation)}: {error}") from None
 
 
 def write_event(invocation: RawInvocationId, number: int, event: EventRecord) -> Mutation:

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from restate_node.protocol.partition import incidents
 from restate_node.protocol.partition.commands import workflow_restart
-from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
+from restate_node.types.execution.incidents import Incident
 
 
-@mutant(incidents, "is_for_hook")
+@mutant(incidents, "_event_for")
 def pause_sends_no_event(
-    inner: Original, record: InvocationRecord, *_: object, **how: bool
-) -> bool:
+    inner: Original, machine: object, report: object, record: object, incident: Incident
+) -> object:
     """Only failures reach the hook, so a paused invocation waits unnoticed (P15)."""
-    return not how["is_paused"] and inner(record, **how)
+    return None if incident.status == "paused" else inner(machine, report, record, incident)
 
 
 @mutant(incidents, "is_for_hook")
-def hook_calls_itself(_: Original, *_arguments: object, **_how: bool) -> bool:
+def hook_calls_itself(_: Original, *_arguments: object) -> bool:
     """The failure of a hook is sent to the hook (P15)."""
     return True
 

@@ -50,7 +50,11 @@ def deployment(name: str, *services: Service) -> Deployment:
     )
 
 
-OLD = deployment("old", service("Shop", TargetKind.SERVICE, "Pager/old", pay=None, gone=None))
+OLD = deployment(
+    "old",
+    service("Shop", TargetKind.SERVICE, "Pager/old", pay=None, gone=None, lost="Pager/lost"),
+    service("Pager", TargetKind.SERVICE, "Alerts/failed", 0, gone=None),
+)
 NEW = deployment(
     "new",
     service("Shop", TargetKind.SERVICE, "Alerts/failed", 2, pay=None, own="Pager/page", off=""),
@@ -67,15 +71,18 @@ SCHEMA = Schema(Version(1), {"old": OLD, "new": NEW})
         ("Shop/pay", "Alerts/failed"),
         ("Shop/own", "Pager/page"),
         ("Shop/off", ""),
-        ("Shop/gone", "Pager/old"),
+        ("Shop/gone", "Alerts/failed"),
+        ("Shop/lost", "Pager/lost"),
+        ("Shop/unknown", "Alerts/failed"),
+        ("Pager/gone", "Alerts/failed"),
         ("Order/run", "Pager/default"),
         ("Unknown/run", "Pager/default"),
     ],
 )
 def test_which_hook_applies(path: str, expected: str) -> None:
-    """Goal: handler, service, option; the latest revision before the pinned one."""
+    """Goal: handler, service, option; also for handlers that were removed."""
     name, _, handler = path.partition("/")
-    assert hook_name(SCHEMA, DEFAULTS, Target(TargetKind.SERVICE, name, handler), "old") == expected
+    assert hook_name(SCHEMA, DEFAULTS, Target(TargetKind.SERVICE, name, handler)) == expected
 
 
 @pytest.mark.parametrize(

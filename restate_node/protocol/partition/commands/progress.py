@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from restate_node.protocol.invocation.awaiting import is_runnable
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.effects import Stored
-from restate_node.protocol.partition.incidents import announce
+from restate_node.protocol.partition.incidents import announce, take_passed_event
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     read_invocation,
@@ -46,6 +46,7 @@ from restate_node.types.wal import (
     BackingOff,
     Completed,
     Failed,
+    PassEvent,
     Paused,
     ProposedEntry,
     RunEnd,
@@ -153,4 +154,8 @@ def _end(machine: Machine, report: AttemptProgress, record: InvocationRecord, en
             assert_never(end)
 
 
-COMMANDS: Final[Commands] = {AttemptProgress: progress, AttemptProgressWithHook: progress}
+COMMANDS: Final[Commands] = {
+    AttemptProgress: progress,
+    AttemptProgressWithHook: progress,
+    PassEvent: take_passed_event,
+}

@@ -18,13 +18,11 @@ from restate_node.types.execution.targets import Target
 from restate_node.types.wal import AttemptProgress, AttemptProgressWithHook, Hook
 
 
-def with_hook(
-    report: AttemptProgress, target: Target, deployment: str | None, context: RunContext
-) -> AttemptProgress:
+def with_hook(report: AttemptProgress, target: Target, context: RunContext) -> AttemptProgress:
     """The report that pauses or ends an invocation, with its hook if it may need one."""
     services, rng = context.services, context.rng
     schema, defaults = services.schema.value, services.defaults.value
-    name = hook_name(schema, defaults, target, deployment)
+    name = hook_name(schema, defaults, target)
     if not name or _shows_success(report, context):
         return report
     try:

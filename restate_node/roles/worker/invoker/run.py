@@ -180,7 +180,7 @@ class InvocationRun:
             progress = self._span.reported(progress)
         if type(progress.end) in _MAY_FAIL:
             assert self._target is not None, "an attempt precedes each report"
-            progress = with_hook(progress, self._target, self.deployment, self._context)
+            progress = with_hook(progress, self._target, self._context)
         self._context.log.report(progress, self._written)
         self._end = progress.end
         self._reports.append(len(progress.entries))
