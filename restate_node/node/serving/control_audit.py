@@ -37,6 +37,8 @@ POLLED: Final = frozenset({"RetireNode"})
 POLL_PAUSE_S_MAX: Final = 5.0
 ITEMS_MAX: Final = ACTED_ON_AT_ONCE_MAX
 DEPTH_MAX: Final = 4
+_SINGLE: Final = (Message, bytes, str, int, float)
+"""The values of fields that are not repeated. Descriptors say that only since protobuf 6."""
 _SECRET: Final = re.compile(r"secret|token|password|credential")
 
 
@@ -116,7 +118,7 @@ def _fields(message: Message, prefix: str = "") -> Iterator[str]:
         if field.has_presence and not message.HasField(field.name):
             continue
         found: Any = getattr(message, field.name)
-        for value in list(found)[:ITEMS_MAX] if field.is_repeated else [found]:
+        for value in [found] if isinstance(found, _SINGLE) else list(found)[:ITEMS_MAX]:
             if isinstance(value, Message):
                 yield from _fields(value, f"{prefix}{field.name}.")
             elif isinstance(value, bytes):
