@@ -153,6 +153,9 @@ RELEASED_COMMANDS = {
     "respond attach terminate operate timer truncate-outbox",
     Format.SECOND: "patch-state-in-turn piece notify-in-pieces ingest drain-backlog "
     "change-schedule advance-schedule change-rules pause-queue",
+    Format.THIRD: "compare-rows note-comparison ingest-with-bookmark operate-as",
+    Format.FOURTH: "attempt-with-hook repin restart carry-over continue-workflow "
+    "workflow-continued",
 }
 
 
