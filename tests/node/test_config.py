@@ -153,10 +153,27 @@ def test_unknown_keys_are_reported_with_the_nearest(key: str, near: str) -> None
 
 def test_processes_is_accepted_with_one_warning() -> None:
     """Goal: former files still load. How: a number, also beside members, and the former default."""
-    for loaded in (load("processes = 4"), load("members = 2", {"RESTATE_PROCESSES": "2"})):
+    beside_members = load("members = 2", {"RESTATE_PROCESSES": "2"})
+    for loaded in (load("processes = 4"), beside_members, load('processes = "auto"')):
         (warning,) = loaded.warnings
         assert "no effect" in warning and "set members" in warning
-    assert load('processes = "auto"').warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("networks", "more", "warns"),
+    [
+        (["10.0.0.0/8"], "", True),
+        (["0.0.0.0/0", "::1"], "", True),
+        (["10.0.0.0/8"], 'bind-ip = "0.0.0.0"\nadmin.bind-ip = "::"', True),
+        (["10.0.0.0/8"], 'bind-ip = "0.0.0.0"', False),
+        (["10.0.0.0/8", "fd00::/8"], "", False),
+        (["127.0.0.1/32"], "", False),
+    ],
+)
+def test_networks_without_ipv6(networks: list[str], more: str, warns: bool) -> None:
+    """Goal: no client loses its role unannounced. How: networks and addresses of both families."""
+    warnings = load(f"auth.networks.admin = {networks}\n{more}").warnings
+    assert ["by IPv6 get no role" in warning for warning in warnings] == [True] * warns
 
 
 def test_keys_that_only_restate_uses_are_mentioned_once() -> None:

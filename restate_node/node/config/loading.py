@@ -20,6 +20,7 @@ import platform
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from ipaddress import ip_network
 from typing import Any, cast
 
 from restate_node.node.config import restate_keys
@@ -33,7 +34,7 @@ from restate_node.node.config.resolution import (
     settle_retries,
 )
 from restate_node.node.config.sources import merged
-from restate_node.node.config.text import toml_text
+from restate_node.node.config.text import WITHOUT_EFFECT, toml_text
 from restate_node.node.config.unused_keys import matches, unused
 from restate_node.node.config.values import parse
 from restate_node.node.config.variables import CONFIG_VARIABLE, variables
@@ -123,7 +124,8 @@ def load_config(
         loopback,
     )
     warnings = (*_unknown(sources), *_missed(sources), *_lowered(asked, options, given))
-    if options.processes is not None:
+    warnings += tuple(_without_ipv6(complete))
+    if WITHOUT_EFFECT in given:
         warnings += ("processes has no effect: remove it, and set members to use further cores",)
     shown = complete if flags.shows_secrets else without_secrets(complete)
     output = toml_text(shown, _DUMP_HEADER) if flags.dump else None
@@ -254,3 +256,15 @@ def _unused(sources: _Sources) -> Iterator[str]:
     keys = sources.written().keys() - known_keys()
     if found := "; ".join(unused(key for key in keys if not matches(key, restate_keys.MISSED))):
         yield f"known to Restate, no effect here: {found}"
+
+
+def _without_ipv6(options: NodeOptions) -> Iterator[str]:
+    """A warning if clients can arrive by IPv6, and only their IPv4 addresses have a role."""
+    networks = [ip_network(one) for _, _, listed in walk(options.auth.networks) for one in listed]
+    versions = {network.version for network in networks if not network.is_loopback}
+    bound = options.bind_ip, options.admin.bind_ip, options.ingress.bind_ip
+    if versions == {4} and "::" in bound:
+        yield (
+            "auth.networks has only IPv4 networks, so clients that arrive by IPv6 get no role: "
+            'add their networks, or set bind-ip = "0.0.0.0"'
+        )

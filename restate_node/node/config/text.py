@@ -7,7 +7,7 @@ Reading the text gives the same options again (tested).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from restate_node.node.config.values import render
 from restate_node.types.options.node import NodeOptions
@@ -17,6 +17,9 @@ _EXAMPLE_UNIT = {
     Kind.DURATION: "duration, such as 250ms, 5s or 10m",
     Kind.SIZE: "size, such as 64KiB or 32MiB",
 }
+
+WITHOUT_EFFECT: Final = "processes"
+"""A former option. It causes a warning, so the text does not set it."""
 
 
 def toml_text(options: NodeOptions, header: str = "") -> str:
@@ -41,7 +44,7 @@ def _values(options: Any, defaults: Any, prefix: str = "") -> Iterator[str]:
 def _value(about: Setting, key: str, value: Any, default: Any) -> Iterator[str]:
     yield f"# {about.documentation}"
     yield f"# {_kind(about)}; {_default(about, default)}"
-    if value is None and about.unset is None:
+    if value is None and (about.unset is None or key == WITHOUT_EFFECT):
         yield f"# {key} ="
     else:
         yield f"{key} = {_written(about, value)}"

@@ -28,6 +28,7 @@ NO_TOKEN: Final = Stranger(
     "this needs a token: send the header Authorization: Bearer TOKEN", has_token=False
 )
 _UNKNOWN: Final = "the token is not known: it is wrong, or was revoked"
+_LOCALHOST: Final = (ip_address("127.0.0.1"), ip_address("::1"))
 _PREFIX: Final = TOKEN_PREFIX.encode()
 
 Verify: TypeAlias = Callable[[bytes], Mapping[str, Any]]
@@ -73,11 +74,18 @@ class Keyring:
         return found
 
     def _by_address(self, host: str) -> Principal | Stranger:
-        """A client has the roles of all networks that contain its address."""
+        """A client has the roles of all networks that contain its address. The two addresses of
+        `localhost` count as one, because its resolver chooses between them.
+        """
         address = ip_address(host)
         if isinstance(address, IPv6Address):
             address = address.ipv4_mapped or address
-        found = [(network, role) for network, role in self._networks if address in network]
+        addresses = _LOCALHOST if address in _LOCALHOST else (address,)
+        found = [
+            (network, role)
+            for network, role in self._networks
+            if any(each in network for each in addresses)
+        ]
         if not found:
             return NO_TOKEN
         return Principal(f"network:{found[0][0]}", with_included(role for _, role in found))

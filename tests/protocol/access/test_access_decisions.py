@@ -83,6 +83,15 @@ def test_networks() -> None:
     assert ring.by_address("11.0.0.1") is NO_TOKEN
 
 
+@pytest.mark.parametrize("network", ["127.0.0.1/32", "127.0.0.0/8", "0.0.0.0/0", "::1/128"])
+def test_localhost_has_one_role(network: str) -> None:
+    """Goal: the address that a resolver chooses makes no difference, and no other gains a role."""
+    ring = Keyring(AuthOptions(networks=NetworkOptions(admin=(network,))))
+    found = {ring.by_address(host).name for host in ("::1", "127.0.0.1", "::ffff:127.0.0.1")}
+    assert found == {f"network:{network}"}
+    assert ring.by_address("::2") is NO_TOKEN
+
+
 def test_credentials_in_headers() -> None:
     """Goal: only our cookie is taken and removed, also where HTTP/2 has split the header."""
     assert [bearer_token(one) for one in (b"bearer  a ", b"Basic a", b"")] == [b"a", None, None]
