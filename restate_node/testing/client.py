@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final, TypeVar
 
@@ -160,7 +160,7 @@ class Client:
 
     async def resolve_awakeable(self, id: str, value: object = None) -> None:
         """Complete an awakeable with a value."""
-        await self._notify(id, Success(Payloads().encode(value)))
+        await self._notify(id, Success(Payloads().encode(value)[0]))
 
     async def reject_awakeable(self, id: str, reason: str) -> None:
         """Complete an awakeable with an error."""
@@ -252,11 +252,11 @@ class Client:
             limit_key = parse_limit_key(limit_key, parse_scope(scope))
         except BadScope as bad:
             raise NotPossible(str(bad)) from None
-        payloads = replace(self._payloads(handler), argument=argument)
+        body, payloads = self._payloads(handler).encode(argument)
         wanted = CallRequest(
             handler,
             key,
-            payloads.encode(argument),
+            body,
             _headers(argument, headers or {}),
             idempotency_key,
             _milliseconds(delay),

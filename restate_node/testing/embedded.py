@@ -13,17 +13,19 @@ run elsewhere, and nodes can only be stopped gracefully.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from os import PathLike
-from typing import Final
+from typing import Final, get_args
 
 from restate_node.node.node import Node
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import Registration, RegistryRefused, SchemaRegistry
+from restate_node.runtime import python_sdk
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
@@ -40,13 +42,14 @@ from restate_node.testing.errors import (
     TestingError,
 )
 from restate_node.testing.machines import Machines
-from restate_node.testing.payloads import Payloads
+from restate_node.testing.payloads import Form, Payloads
 from restate_node.testing.replays import journals_in, misfit_line, misfit_of
 from restate_node.testing.tracebacks import Tracebacks
 from restate_node.testing.virtual_time import VirtualTime
+from restate_node.testing.waits import failed_too_often, is_modest
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.failure_texts import headline
-from restate_node.types.execution.schema import ResolvedHandler
+from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.partition_keys import partition_key_of_key
 
@@ -73,12 +76,23 @@ class ClusterOptions:
     partitions: int = 2
     options: NodeOptions = field(default_factory=NodeOptions)
     """Options of each node. The cluster sets name, addresses and roles itself."""
+    payloads: Form | None = None
+    """The form of arguments and results, where a handler has two."""
+    failures_max: int | None = None
+    """So many failures of a handler in a row end the test, whatever its policy allows."""
+    all_tracebacks: bool = False
+    """The SDK logs each failed attempt."""
 
     def __post_init__(self) -> None:
         if self.nodes not in NODES_POSSIBLE:
             raise NotPossible(f"nodes={self.nodes}: use one of {NODES_POSSIBLE}")
         if not 1 <= self.partitions <= PARTITIONS_MAX:
             raise NotPossible(f"partitions={self.partitions}: use 1 to {PARTITIONS_MAX}")
+        if self.payloads not in (None, *get_args(Form)):
+            raise NotPossible(f"payloads={self.payloads!r}: use 'json' or 'typed'")
+        limit = self.failures_max
+        if limit is not None and (type(limit) is not int or limit < 1):
+            raise NotPossible(f"failures_max={limit!r}: use a whole number from 1 on")
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +129,8 @@ class Cluster(Client):
         self._waiting: asyncio.Task[object] | None = None
         self._stuck: Stuck | None = None
         self._requests = 0
+        self._in_doubt: str | None = None
+        """The latest handler whose argument or result had two forms."""
 
     # ------------------------------------------------------------ state
 
@@ -165,6 +181,8 @@ class Cluster(Client):
         of another SDK. If its handlers are already registered, they get new revisions. Raises
         NotRegistered.
         """
+        if (warning := python_sdk.why_too_old()) is not None:
+            logging.getLogger(__name__).warning(warning)
         parts = self._parts
         number = len(parts.applications) + 1
         time = self._time
@@ -281,6 +299,11 @@ class Cluster(Client):
         try:
             with self._stuck_raised():
                 yield
+        except Exception as error:
+            for note in self._choices(error):
+                if note not in getattr(error, "__notes__", ()):
+                    error.add_note(note)
+            raise
         finally:
             self._waiting = former
 
@@ -309,13 +332,42 @@ class Cluster(Client):
             found: list[InvocationStatus] = []
             with suppress(TestingError):  # Nodes may be stopped.
                 found = await self.invocations() if self._requests else []
-            origins = [_origin_of_error(each) for each in found]
-            looks = {origin: looks.get(origin, 0) + 1 for origin in origins if origin is not None}
-            if max(looks.values(), default=0) >= FAILING_S_MAX:
+            failing = [each for each in found if _origin_of_error(each) is not None]
+            limit = self._parts.options.failures_max
+            most = max((each.retry_count for each in failing), default=0)
+            origins = map(_origin_of_error, filter(self._is_timed, failing))
+            looks = {origin: looks.get(origin, 0) + 1 for origin in origins}
+            if limit is not None and most >= limit:
+                await self.explain_stuck(failed_too_often(most))
+            elif max(looks.values(), default=0) >= FAILING_S_MAX:
                 looks = {}
-                await self.explain_stuck(f"a handler has kept failing for {FAILING_S_MAX} s")
+                why = f"a handler has kept failing for {FAILING_S_MAX} s"
+                await self.explain_stuck(f"{why} (failures_max= sets another limit)")
 
     # ------------------------------------------------------------ inside
+
+    def _is_timed(self, failing: InvocationStatus) -> bool:
+        """Whether the time limit of `watch_failures` holds: no count will end its failures soon."""
+        node = next((machine.node for machine in self._machines.ready), None)
+        if failing.status == "paused" or node is None:
+            return True
+        if self._parts.options.failures_max is not None:
+            return False
+        names = failing.columns["target_service_name"], failing.columns["target_handler_name"]
+        defaults = HandlerDefaults.of(node.options)
+        handler = node.cache.schema.value.handler(*names, defaults)
+        has_own_policy = handler is not None and handler.retry != defaults.retry
+        return not (handler and has_own_policy and is_modest(handler.retry.attempts_max))
+
+    def _choices(self, error: Exception) -> Iterator[str]:
+        """Notes for the error of a test, which name the options that may be its remedy."""
+        if self._in_doubt is not None:
+            yield (
+                f"{self._in_doubt} has a value with two forms. If the test means the other one, "
+                "give the marker or the cluster payloads='json' or payloads='typed'"
+            )
+        if self._parts.tracebacks.has_dropped and isinstance(error, AssertionError):
+            yield "tracebacks of handlers were left out of the log: all_tracebacks=True keeps them"
 
     @contextmanager
     def _stuck_raised(self) -> Generator[None]:
@@ -333,7 +385,7 @@ class Cluster(Client):
         """A request that is stuck raises that itself, so that `pytest.raises` can expect it."""
         self._requests += 1
         try:
-            with self._stuck_raised():
+            with self._parts.tracebacks.held_back(), self._stuck_raised():
                 return await super()._ask(ask)
         finally:
             self._requests -= 1
@@ -341,7 +393,12 @@ class Cluster(Client):
     def _payloads(self, handler: ResolvedHandler) -> Payloads:
         applications = reversed(self._parts.applications)
         serdes = (each.serdes(handler.service, handler.handler) for each in applications)
-        return Payloads(handler.output.content_type, next((one for one in serdes if one), None))
+
+        def on_doubt() -> None:
+            self._in_doubt = f"{handler.service}/{handler.handler}"
+
+        found, form = next(filter(None, serdes), None), self._parts.options.payloads
+        return Payloads(handler.output.content_type, found, form, on_doubt)
 
     @property
     def _edges(self) -> Edges:

@@ -1,26 +1,28 @@
-"""Converts the arguments and results of a test's calls, with the serdes of their handlers.
+"""Converts the arguments and results of a test's calls.
 
-Bytes are passed unchanged. Other values are JSON if the handler has no serde for them, or if its
-application is not one of the SDK for Python.
-
-A test that passes a model gets the handler's own type back. Any other test may have been written
-for release 0.3.0, which returned JSON values, so it gets a dictionary that also acts as that type.
+A value has two forms: that on the wire, and that which the handler's serde makes of it. The option
+`payloads` chooses one. Without it, a call uses the typed form where its argument has no other, and
+a result has both (`two_forms`). Bytes are always passed unchanged.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Final, cast
+from dataclasses import dataclass, replace
+from typing import Any, Final, Literal, TypeAlias, cast
 
 import msgspec
 from pydantic import BaseModel, TypeAdapter
 
 from restate_node.runtime.python_sdk import Serdes
+from restate_node.testing.two_forms import ReturnedBytes, ReturnedDict
 
 JSON: Final = "application/json"
 _ANY: Final = TypeAdapter[Any](Any)
+
+Form: TypeAlias = Literal["json", "typed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,74 +32,68 @@ class Payloads:
     content_type: str | None = JSON
     """That of its result."""
     serdes: Serdes | None = None
-    argument: object = None
-    """That of the call. Its type shows which form of the result the test expects."""
+    form: Form | None = None
+    """What the test has chosen."""
+    on_doubt: Callable[[], None] = lambda: None
+    """Called for each value whose forms differ, if the test has not chosen one."""
+    has_model: bool = False
+    """The argument of the call is a model, so its result is one, too."""
 
-    def encode(self, argument: object) -> bytes:
-        """The body of a call."""
+    def encode(self, argument: object) -> tuple[bytes, Payloads]:
+        """The body of a call, and what decodes its result. Raises NotPossible."""
         if argument is None:
-            return b""
+            return b"", self
         if isinstance(argument, bytes):
-            return argument
-        if self.serdes is not None:
-            with suppress(AttributeError, TypeError):  # Not the serde's type: a dict for a model.
-                if isinstance(body := self.serdes.input.serialize(argument), bytes):
-                    return body
-        return json.dumps(argument, default=_plain).encode()
+            return bytes(argument), self
+        is_returned = isinstance(argument, ReturnedDict)
+        plain = (argument.as_json() or _converted(argument)) if is_returned else _as_json(argument)
+        if self.serdes is None or self.form == "json":
+            return plain or _converted(argument), self
+        if plain is None:
+            has_model = isinstance(argument, BaseModel | msgspec.Struct)
+            body = _written(self.serdes, argument, AttributeError, TypeError)
+            typed = replace(self, form="typed", has_model=has_model)
+            return _converted(argument) if body is None else body, typed
+        if not self.serdes.has_own_input:
+            return plain, self
+        if self.form == "typed" and not is_returned:
+            return self.serdes.input.serialize(argument), self
+        return self._for_own_serde(plain, _written(self.serdes, argument, Exception))
 
     def decode(self, result: bytes) -> Any:
         """What the handler has returned."""
         plain = json_or_bytes(result) if self.content_type in (None, JSON) else result
-        typed = self._typed(result)
-        if typed is None:
+        if self.serdes is None or self.form == "json" or not result:
             return plain
-        if isinstance(self.argument, BaseModel | msgspec.Struct):
+        typed = self._typed(self.serdes, result)
+        if typed is None or (type(typed) is type(plain) and typed == plain):
+            return plain
+        is_object = isinstance(plain, dict) and not isinstance(typed, dict)
+        if self.has_model or (self.form == "typed" and not is_object):
             return typed
+        if self.form is None:
+            self.on_doubt()
         if isinstance(plain, dict):
-            return Returned(cast("dict[str, Any]", plain), typed)
-        is_own_format = isinstance(plain, bytes) and not isinstance(self.argument, bytes)
-        return typed if is_own_format else plain
+            return ReturnedDict(cast("dict[str, Any]", plain), typed, self.serdes.output)
+        return ReturnedBytes(plain, typed) if isinstance(plain, bytes) else plain
 
-    def _typed(self, result: bytes) -> object:
+    def _for_own_serde(self, plain: bytes, written: bytes | None) -> tuple[bytes, Payloads]:
+        """A JSON value goes as JSON, unless the serde writes another format than that."""
+        if written is None or json_or_bytes(written) == json.loads(plain):
+            return plain, self
+        self.on_doubt()
+        if _kind(written) is _kind(plain):
+            return plain, self
+        return written, replace(self, form="typed")
+
+    @staticmethod
+    def _typed(serdes: Serdes, result: bytes) -> object:
         """The result as a model, or as the user's own serde reads it. Otherwise None."""
-        if not result or self.serdes is None:
-            return None
-        serde = self.serdes.output
-        if self.serdes.has_own_output:
-            return serde.deserialize(result)
-        if _is_model(self.serdes.output_type):
-            # A model with aliases or excluded fields may reject the JSON that it has written.
-            with suppress(ValueError, msgspec.DecodeError):
-                return serde.deserialize(result)
+        if serdes.has_own_output or _is_model(serdes.output_type):
+            # A serde may only write, and a model with aliases may reject its own JSON.
+            with suppress(Exception):
+                return serdes.output.deserialize(result)
         return None
-
-
-class Returned(dict[str, Any]):
-    """The JSON of a result, which also has the attributes of its typed form, and equals both."""
-
-    __slots__ = ("_typed",)
-
-    def __init__(self, plain: dict[str, Any], typed: object) -> None:
-        super().__init__(plain)
-        self._typed = typed
-
-    @property
-    def __class__(self) -> type:  # type: ignore[override]  # `isinstance` then accepts both.
-        return type(self._typed)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in ("__copy__", "__deepcopy__", "__setstate__"):  # A copy is a dictionary, too.
-            raise AttributeError(name)
-        return getattr(self._typed, name)
-
-    def __reduce_ex__(self, _: object) -> tuple[type, tuple[object, ...]]:
-        return dict, (dict(self),)
-
-    def __eq__(self, other: object) -> bool:
-        return dict(self) == other if isinstance(other, dict) else self._typed == other
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
 
 
 def json_or_bytes(value: bytes) -> Any:
@@ -110,8 +106,35 @@ def json_or_bytes(value: bytes) -> Any:
         return value
 
 
+def _as_json(value: object) -> bytes | None:
+    """None if it is no JSON value."""
+    try:
+        return json.dumps(value).encode()
+    except TypeError:
+        return None
+
+
+def _written(serdes: Serdes, argument: object, *refusals: type[Exception]) -> bytes | None:
+    """What the serde writes, or None if the argument does not have its type."""
+    with suppress(*refusals):
+        if isinstance(body := serdes.input.serialize(argument), bytes):
+            return body
+    return None
+
+
+def _kind(body: bytes) -> type:
+    """The type of a JSON value, with one type for all numbers. `bytes` for other data."""
+    kind = cast("type", type(json_or_bytes(body)))
+    return float if kind is int else kind
+
+
 def _is_model(given: object) -> bool:
     return isinstance(given, type) and issubclass(given, BaseModel | msgspec.Struct)
+
+
+def _converted(value: object) -> bytes:
+    """The JSON of a value that contains models, dates and the like."""
+    return json.dumps(value, default=_plain).encode()
 
 
 def _plain(value: object) -> Any:

@@ -62,7 +62,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         "restate(app=None, nodes=1, partitions=2, seed=0, seeds=None, time='virtual', "
-        "options=None): "
+        "options=None, payloads=None, failures_max=None, all_tracebacks=False): "
         "options of the cluster in the fixture restate",
     )
 

@@ -28,6 +28,7 @@ from restate_node.testing.machines import (
     Surroundings,
     node_options,
 )
+from restate_node.testing.payloads import Form
 from restate_node.testing.threads import LibraryThreads
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.testing.waits import Waits
@@ -67,13 +68,19 @@ async def cluster(
     partitions: int = 2,
     options: NodeOptions | None = None,
     seed: int = 0,
+    payloads: Form | None = None,
+    failures_max: int | None = None,
+    all_tracebacks: bool = False,
 ) -> AsyncGenerator[Cluster]:
     """Start a cluster with these applications. It ends after the block.
 
     On the event loop of `run`, time is virtual and the seed is that of the run. On other loops time
-    is real, and `seed` only determines the random numbers of the nodes.
+    is real, and `seed` only determines the random numbers of the nodes. The other arguments are
+    those of the marker `restate`.
     """
-    chosen = ClusterOptions(nodes, partitions, options or NodeOptions())
+    chosen = ClusterOptions(
+        nodes, partitions, options or NodeOptions(), payloads, failures_max, all_tracebacks
+    )
     async with started(applications, chosen, seed) as restate:
         with restate.waited_for():
             yield restate
@@ -112,7 +119,7 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
     clock = SimClock(loop, 0, START_UNIX_MS)
     services = SimServices(loop, streams.stream("services"), tracer=loop.trace)
     network = SimNetwork(loop, streams.stream("network"), tracer=loop.trace)
-    waits, threads = Waits(), LibraryThreads(loop)
+    waits, threads = Waits(options.failures_max), LibraryThreads(loop)
     test = current_incarnation.get()
     parts = _parts(options, loop, VirtualSurroundings(clock, services), network, services, streams)
     if test is not None:
@@ -204,7 +211,8 @@ def _logs(parts: Parts) -> Generator[None]:
     logs = NodeLogs()
     with ExitStack() as stack:
         stack.enter_context(logs.captured())
-        stack.enter_context(parts.tracebacks.held_back())
+        if not parts.options.all_tracebacks:
+            stack.enter_context(parts.tracebacks.installed())
         logs.listener = lambda who, level, text: parts.log.append(f"{who} {level} {text}")
         yield
         logs.listener = None

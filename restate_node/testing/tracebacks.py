@@ -10,32 +10,51 @@ from typing import Final
 
 from restate_node.runtime import python_sdk
 
-RECORDS_MAX: Final = 100
+ORIGINS_MAX: Final = 100
 
 
 class Tracebacks(logging.Filter):
-    """Holds back the first record for each line that raises, and drops the others."""
+    """Passes the first record for each line that raises, and drops the others."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._first: dict[object, logging.LogRecord] = {}
+        self._origins: set[object] = set()
+        self._held: list[logging.LogRecord] = []
+        self._holders = 0
+        self.has_dropped = False
 
     def filter(self, record: logging.LogRecord) -> bool:
         if not record.exc_info:
             return True
         kind, _, frames = record.exc_info
-        origin = tuple((frame.f_code, line) for frame, line in traceback.walk_tb(frames))
-        if len(self._first) < RECORDS_MAX:
-            self._first.setdefault((kind, origin), record)
-        return False
+        origin = kind, tuple((frame.f_code, line) for frame, line in traceback.walk_tb(frames))
+        if origin in self._origins or len(self._origins) >= ORIGINS_MAX:
+            self.has_dropped = True
+            return False
+        self._origins.add(origin)
+        if self._holders:
+            self._held.append(record)
+        return not self._holders
 
     def forget(self) -> None:
-        """The error of the test shows the tracebacks."""
-        self._first.clear()
+        """Drop the records that are held back: the error of the test shows their tracebacks."""
+        self.has_dropped |= bool(self._held)
+        self._held.clear()
 
     @contextmanager
     def held_back(self) -> Generator[None]:
-        """Log what is left of them after the block."""
+        """Log the records only after the block, which may end with an error that shows them."""
+        self._holders += 1
+        try:
+            yield
+        finally:
+            self._holders -= 1
+            if not self._holders:
+                self._release()
+
+    @contextmanager
+    def installed(self) -> Generator[None]:
+        """Filter the SDK's records within the block."""
         for name in python_sdk.LOGGERS:
             logging.getLogger(name).addFilter(self)
         try:
@@ -43,5 +62,9 @@ class Tracebacks(logging.Filter):
         finally:
             for name in python_sdk.LOGGERS:
                 logging.getLogger(name).removeFilter(self)
-            for record in self._first.values():
-                logging.getLogger(record.name).handle(record)
+            self._release()
+
+    def _release(self) -> None:
+        held, self._held = self._held, []
+        for record in held:
+            logging.getLogger(record.name).callHandlers(record)

@@ -31,7 +31,7 @@ from typing import Final
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.waiters import Waiters
-from restate_node.testing.waits import FAILURES_MAX, Waits
+from restate_node.testing.waits import Waits, failed_too_often
 
 LOOK_S: Final = 0.05
 MARGIN_S: Final = 0.001
@@ -113,8 +113,8 @@ class VirtualTime:
             self._ring()
             await asyncio.sleep(LOOK_S)
             self._look()
-            if self._is_hopeless():
-                on_stuck(f"a handler has failed {FAILURES_MAX} times in a row")
+            if failures := self._give_up():
+                on_stuck(failed_too_often(failures))
             if self._idle_looks < IDLE_LOOKS:
                 continue
             if self._waiters:
@@ -131,13 +131,15 @@ class VirtualTime:
                 self._idle_looks = 0
                 on_stuck("nothing is running or due, but the test still waits")
 
-    def _is_hopeless(self) -> bool:
-        """A test that advances the time, or has a timer, may still remove the cause."""
+    def _give_up(self) -> int:
+        """The failures of the run that ends the test now, or 0. A test that advances the time, or
+        has a timer, may still remove their cause.
+        """
         hopeless = [] if self._advancing else self._waits.hopeless()
         if not hopeless or self._loop.first_timer_of(self._users) is not None:
-            return False
+            return 0
         self._waits.given_up.update(hopeless)
-        return True
+        return hopeless[0].failures_in_step
 
     def _look(self) -> None:
         seen = self._activity()

@@ -19,7 +19,7 @@ from pydantic import BaseModel, Field
 from restate.serde import Serde
 
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.testing import Cluster, Stuck, waits
+from restate_node.testing import Cluster, Stuck
 
 
 class Order(BaseModel):
@@ -121,12 +121,10 @@ async def test_a_model_that_rejects_its_own_json(restate: Cluster) -> None:
     assert await restate.call("Shop/account", {"ownerId": 7}) == {"owner_id": 7}
 
 
-async def test_a_bug_has_one_traceback(
-    restate: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.restate(app=sdk.app([service]), failures_max=5)
+async def test_a_bug_has_one_traceback(restate: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     """Goal: the call fails, whatever the policy allows. Method: a policy like that of agents."""
-    monkeypatch.setattr(waits, "FAILURES_MAX", 5)
-    with pytest.raises(Stuck, match="KeyError") as raised:
+    with pytest.raises(Stuck, match=r"5 times .*failures_max=.*KeyError") as raised:
         await restate.call("Shop/bug")
     [note] = raised.value.__notes__
     assert 'raise KeyError("amount")' in note and "Traceback" not in caplog.text

@@ -1,0 +1,97 @@
+"""How long a test waits for a handler that raises, and what the SDK logs meanwhile."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+import restate as sdk
+
+from restate_node import testing
+from restate_node.testing import Cluster, NotPossible, Stuck, embedded, waits
+
+PAUSE = timedelta(milliseconds=200)
+FAILURES = 8
+
+
+def polling(attempts: int, step_attempts: int | None = None) -> Any:
+    """An application whose step succeeds after `FAILURES` attempts."""
+    policy = sdk.InvocationRetryPolicy(
+        initial_interval=PAUSE, max_interval=PAUSE, max_attempts=attempts
+    )
+    jobs, polls = sdk.Service("Jobs", invocation_retry_policy=policy), []
+
+    async def poll() -> str:
+        polls.append(None)
+        if len(polls) <= FAILURES:
+            raise RuntimeError("not ready")
+        return "ready"
+
+    @jobs.handler()
+    async def wait(ctx: sdk.Context) -> str:
+        return await ctx.run_typed("poll", poll, sdk.RunOptions(max_attempts=step_attempts))
+
+    return sdk.app([jobs])
+
+
+async def outcome(app: Any, **options: Any) -> str:
+    async with testing.cluster(app, **options) as restate:
+        try:
+            return await restate.call("Jobs/wait")
+        except Stuck as stuck:
+            return str(stuck)
+
+
+@pytest.mark.parametrize(
+    ("attempts", "step_attempts", "failures_max", "expected"),
+    [
+        (200, None, None, "ready"),
+        (100_000, 200, None, "ready"),
+        (100_000, None, None, "failed 5 times in a row (failures_max="),
+        (100_000, None, 20, "ready"),
+        (200, None, 3, "failed 3 times"),
+    ],
+)
+def test_a_modest_policy_runs_to_its_end(
+    monkeypatch: pytest.MonkeyPatch,
+    attempts: int,
+    step_attempts: int | None,
+    failures_max: int | None,
+    expected: str,
+) -> None:
+    """Goal: only an endless policy, or the test's limit, ends it. Method: a lower usual limit."""
+    monkeypatch.setattr(waits, "FAILURES_MAX", 5)
+    app = polling(attempts, step_attempts)
+    assert expected in testing.run(lambda: outcome(app, failures_max=failures_max))
+
+
+@pytest.mark.slow
+async def test_so_it_does_in_real_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: the same without virtual time. Method: a lower limit of time."""
+    monkeypatch.setattr(embedded, "FAILING_S_MAX", 1)
+    assert await outcome(polling(200)) == "ready"
+    assert "kept failing" in await outcome(polling(100_000))
+    assert "times in a row" in await outcome(polling(200), failures_max=1)
+
+
+async def test_a_traceback_is_logged_once(
+    restate: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Goal: a test finds the traceback in the log when its call returns. Method: retries."""
+    await restate.register(polling(200))
+    await restate.call("Jobs/wait")
+    assert caplog.text.count("RuntimeError: not ready") == 1
+
+
+def test_all_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
+    """Goal: the option keeps the SDK's log as it is. Method: count the tracebacks."""
+    testing.run(lambda: outcome(polling(200), all_tracebacks=True))
+    assert caplog.text.count("RuntimeError: not ready") == FAILURES
+
+
+@pytest.mark.parametrize("options", [{"failures_max": 0}, {"payloads": "yaml"}], ids=str)
+def test_a_wrong_option_is_refused(options: dict[str, Any]) -> None:
+    """Goal: one line with the remedy. Method: a value out of range for each."""
+    with pytest.raises(NotPossible, match=": use "):
+        testing.run(lambda: outcome(polling(200), **options))
