@@ -8,7 +8,7 @@ The descriptors keep the file names `restate/<name>.proto`, which no other libra
 
 protoc makes its modules refuse each protobuf that is older than itself, which would move that
 library in the applications that embed a node. Without that check, they are the modules that the
-protoc of protobuf 5.26 writes, the oldest release that pyproject.toml allows.
+protoc of protobuf 5.26 writes.
 
 `restatectl` calls the methods of this table and a node serves them. protoc's gRPC plugin is not
 used: its stubs have no types and demand the very version of grpcio that they were generated with.

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from prometheus_client import CollectorRegistry, Metric
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from prometheus_client.utils import floatToGoString  # pyright: ignore[reportUnknownVariableType]
 
 from restate_node.runtime.real.control_plane.handlers import Page, PageHandler
 from restate_node.runtime.real.turns import in_turns
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 def metrics_page(registry: CollectorRegistry) -> PageHandler:
@@ -17,7 +19,7 @@ def metrics_page(registry: CollectorRegistry) -> PageHandler:
 
     async def render() -> Page:
         lines = [line async for family in in_turns(registry.collect()) for line in _lines(family)]
-        return Page(200, CONTENT_TYPE_PLAIN_0_0_4, "".join(lines).encode())
+        return Page(200, CONTENT_TYPE, "".join(lines).encode())
 
     return render
 
