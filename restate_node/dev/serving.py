@@ -76,7 +76,7 @@ def main(target: str, descriptor: str) -> None:
     for name in python_sdk.LOGGERS:  # `call_feed` prints each kind of failure once.
         logging.getLogger(name).addFilter(lambda record: not record.exc_info)
     application = load(target)
-    if (warning := python_sdk.why_too_old()) is not None:
+    if (warning := python_sdk.prepare()) is not None:
         print(warning, file=sys.stderr)
     asyncio.run(serve(application, listening))
 

@@ -14,13 +14,15 @@ import re
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from importlib import import_module
 from typing import Any, Final, TypeAlias
+from urllib.parse import quote
 
 OLDEST: Final = (0, 18)
 LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
 """They log a traceback for each failed attempt, and for each replay that a check ends."""
+_IN_URLS: Final = "%/?:@!$&'()*+,;="
 
 Function: TypeAlias = Callable[..., Any]
 Patch: TypeAlias = tuple[object, str, Callable[[Any], Any]]
@@ -54,15 +56,27 @@ class Serdes:
         return getattr(self.output, "model", None)
 
 
-def why_too_old() -> str | None:
-    """One line with the remedy, if this process has loaded an SDK from before `OLDEST`."""
-    from importlib import metadata
+@dataclass(frozen=True, slots=True)
+class _Escaping:
+    """Older releases leave it to their HTTP library to escape the keys in a path."""
 
-    try:
-        release = metadata.version("restate-sdk") if "restate" in sys.modules else None
-    except metadata.PackageNotFoundError:  # A copy within the application has no version.
-        release = None
-    if release is None or tuple(map(int, re.findall(r"\d+", release))) >= OLDEST:
+    http: Any
+
+    def post(self, path: str, **request: object) -> Any:
+        return self.http.post(quote(path, _IN_URLS), **request)
+
+
+def prepare() -> str | None:
+    """Call this before an application gets requests. Returns one line with the remedy, if this
+    process has loaded an SDK from before `OLDEST`.
+    """
+    release = _loaded_release()
+    if release is None:
+        return None
+    numbers = tuple(map(int, re.findall(r"\d+", release)))
+    if numbers < (1,):
+        _end_empty_output()
+    if numbers >= OLDEST:
         return None
     oldest = ".".join(map(str, OLDEST))
     return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
@@ -70,11 +84,11 @@ def why_too_old() -> str | None:
 
 async def new_client(http: object, application: object) -> Any:
     """The SDK's `RestateClient`, with the application's codec for values. It calls
-    `http.post(path, headers=…, content=…)`. Raises UnusableSdk.
+    `http.post(path, headers=…, content=…)`. Includes `prepare`. Raises UnusableSdk.
     """
     try:
         import_module("restate")
-        if (reason := why_too_old()) is not None:
+        if (reason := prepare()) is not None:
             raise UnusableSdk(reason)
         client = import_module("restate.client").Client
     except ImportError as error:
@@ -83,8 +97,9 @@ async def new_client(http: object, application: object) -> Any:
         ) from error
     codec = getattr(_endpoint_of(application), "journal_value_codec", None)
     if codec is None:
-        return client(http)  # Before 1.0.5 there are no codecs, and no argument for one.
-    return client(http, journal_codec=codec if hasattr(codec, "encode") else await codec())
+        return client(_Escaping(http))  # Before 1.0.5 there are no codecs, and no argument for one.
+    codec = codec if hasattr(codec, "encode") else await codec()
+    return client(_Escaping(http), journal_codec=codec)
 
 
 def handler_functions(application: object) -> list[Function]:
@@ -124,6 +139,29 @@ def database_wait() -> tuple[object, str] | None:
     except ImportError:
         return None
     return (database, "_settled") if hasattr(database, "_settled") else None
+
+
+def _loaded_release() -> str | None:
+    from importlib import metadata
+
+    try:
+        return metadata.version("restate-sdk") if "restate" in sys.modules else None
+    except metadata.PackageNotFoundError:  # A copy within the application has no version.
+        return None
+
+
+@cache
+def _end_empty_output() -> None:
+    """After a cancelled attempt, an SDK before 1.0 sends empty output without end, and so holds
+    the event loop. Later ones take empty output for the end.
+    """
+    machine = import_module("restate.vm").VMWrapper
+    take_output = machine.take_output
+
+    def output_or_none(self: object) -> bytes | None:
+        return take_output(self) or None
+
+    machine.take_output = output_or_none
 
 
 def _endpoint_of(application: object) -> Any:

@@ -181,7 +181,7 @@ class Cluster(Client):
         of another SDK. If its handlers are already registered, they get new revisions. Raises
         NotRegistered.
         """
-        if (warning := python_sdk.why_too_old()) is not None:
+        if (warning := python_sdk.prepare()) is not None:
             logging.getLogger(__name__).warning(warning)
         parts = self._parts
         number = len(parts.applications) + 1

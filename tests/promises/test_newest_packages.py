@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.promises.test_oldest_sdk import FIXTURE_AND_DEV
 from tests.tidy.sources import ROOT
 
 pytestmark = pytest.mark.slow
@@ -27,6 +28,8 @@ WITH_THE_SDK = [
     "wire/test_installed_sdk.py",
     "testing/test_sessions.py",
     "testing/test_libraries.py",
+    "embedding/test_embedded_calls.py",
+    *FIXTURE_AND_DEV,
 ]
 AGENT_TEST = """
 import pytest, restate as sdk
@@ -78,7 +81,7 @@ def test_the_newest_sdk_and_an_agent_work(tmp_path: Path) -> None:
     """
     python = tmp_path / "venv" / "bin" / "python"
     run(UV, "venv", "--quiet", "--python", sys.executable, tmp_path / "venv")
-    newest = ("restate-sdk[pydantic-ai]", "pytest", "pytest-asyncio", "hypothesis")
+    newest = ("restate-sdk[client,serve,pydantic-ai]", "pytest", "pytest-asyncio", "hypothesis")
     run(UV, "pip", "install", "--quiet", "--python", python, "--editable", ROOT, *newest)
     (tmp_path / "test_agent.py").write_text(AGENT_TEST)
     run(python, "-m", "pytest", tmp_path / "test_agent.py")
