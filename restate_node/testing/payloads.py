@@ -68,7 +68,7 @@ class Payloads:
         typed = self._typed(self.serdes, result)
         if typed is None or (type(typed) is type(plain) and typed == plain):
             return plain
-        is_object = isinstance(plain, dict) and not isinstance(typed, dict)
+        is_object = isinstance(plain, dict) and not issubclass(type(typed), dict)
         if self.has_model or (self.form == "typed" and not is_object):
             return typed
         if self.form is None:
@@ -124,7 +124,7 @@ def _written(serdes: Serdes, argument: object, *refusals: type[Exception]) -> by
 
 def _kind(body: bytes) -> type:
     """The type of a JSON value, with one type for all numbers. `bytes` for other data."""
-    kind = cast("type", type(json_or_bytes(body)))
+    kind = type(cast("object", json_or_bytes(body)))
     return float if kind is int else kind
 
 

@@ -81,7 +81,13 @@ def test_the_newest_sdk_and_an_agent_work(tmp_path: Path) -> None:
     """
     python = tmp_path / "venv" / "bin" / "python"
     run(UV, "venv", "--quiet", "--python", sys.executable, tmp_path / "venv")
-    newest = ("restate-sdk[client,serve,pydantic-ai]", "pytest", "pytest-asyncio", "hypothesis")
+    newest = (
+        "restate-sdk[client,serve,pydantic-ai]",
+        "pytest",
+        "pytest-asyncio",
+        "hypothesis",
+        "psutil",
+    )
     run(UV, "pip", "install", "--quiet", "--python", python, "--editable", ROOT, *newest)
     (tmp_path / "test_agent.py").write_text(AGENT_TEST)
     run(python, "-m", "pytest", tmp_path / "test_agent.py")
