@@ -87,6 +87,7 @@ def test_the_newest_sdk_and_an_agent_work(tmp_path: Path) -> None:
         "pytest-asyncio",
         "hypothesis",
         "psutil",
+        "hypercorn",
     )
     run(UV, "pip", "install", "--quiet", "--python", python, "--editable", ROOT, *newest)
     (tmp_path / "test_agent.py").write_text(AGENT_TEST)
