@@ -55,6 +55,8 @@ class Load:
     """A node runs only this many invocations at a time, so that a backlog builds up."""
     has_moves: bool = False
     """Operators move the invocations of a service between its versions."""
+    has_batches: bool = False
+    """Operators cancel and restart chains of calls in batches."""
 
     def substitutions(self) -> list[Substitution]:
         """Replace constants of the product during a run."""
@@ -83,6 +85,7 @@ FAILURES_PROBABILITY: Final = 0.3
 LIMITS_PROBABILITY: Final = 0.35
 FEW_SLOTS_PROBABILITY: Final = 0.15
 MOVES_PROBABILITY: Final = 0.3
+BATCHES_PROBABILITY: Final = 0.3
 
 
 def choose_load(rng: Random) -> Load | None:
@@ -130,6 +133,13 @@ def with_moves(load: Load | None, rng: Random) -> Load | None:
     if load is None or rng.random() >= MOVES_PROBABILITY:
         return load
     return replace(load, has_moves=True)
+
+
+def with_batches(load: Load | None, rng: Random) -> Load | None:
+    """In some runs with invocations, operators act on chains of calls in batches."""
+    if load is None or rng.random() >= BATCHES_PROBABILITY:
+        return load
+    return replace(load, has_batches=True)
 
 
 def _services(rng: Random) -> SimServiceOptions:

@@ -53,6 +53,7 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.load import (
     choose_load,
+    with_batches,
     with_failures,
     with_few_slots,
     with_limits,
@@ -79,6 +80,7 @@ from restate_node.sim.scenario import (
 )
 from restate_node.sim.settling import Settling
 from restate_node.sim.workloads import (
+    batching,
     beside_cut,
     beside_failing_disk,
     failing,
@@ -173,6 +175,7 @@ class SimulatedRun:
         self.ambush = Ambush(
             self.world, self.recorder, loop.streams.stream("ambush"), self.world.later
         )
+        batching.Agency(self.recorder, SimClock(loop).unix_ms).serve(self.world.services)
         failing.Shop(self.recorder, loop.streams.stream("orders")).serve(self.world.services)
         rng = loop.streams.stream("operator")
         self.operator = Operator(self.world, rng, self.found, self.scenario.losses)
@@ -474,6 +477,7 @@ def _scenario(streams: Streams) -> Scenario:
         scenario = replace(scenario, has_ingestion=True)
     load = with_limits(choose_load(streams.stream("load")), streams.stream("limits"))
     load = with_moves(load, streams.stream("moves"))
+    load = with_batches(load, streams.stream("batches"))
     load = with_failures(load, streams.stream("failures"))
     return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 

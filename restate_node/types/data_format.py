@@ -63,6 +63,9 @@ class Feature(Enum):
     HOOKS = Format.FOURTH, "events for the hooks of failures (`protocol.partition.incidents`)"
     RESTARTS = Format.FOURTH, "links of restarts, and workflows under new keys (`wal.Restart`)"
     PASSED_EVENTS = Format.FIFTH, "events for hooks that go to the caller first (`wal.PassEvent`)"
+    STOPS = Format.FIFTH, "whether an invocation was killed or cancelled (`partition.stops`)"
+    BATCHES = Format.FIFTH, "operations that a batch applies once (`wal.OperateInBatch`)"
+    OPEN_RESTARTS = Format.FIFTH, "restarts keep open commands, and check state (`kept_journal`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

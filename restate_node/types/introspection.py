@@ -151,6 +151,7 @@ SYS_INVOCATION = _table(
     last_failure_related_command_name last_failure_related_command_type
     last_awaiting_on_future_json status completion_result completion_failure
     last_operation last_operation_by operations_json last_failure_count:u64 restarted_as
+    stop_reason invoked_as
     """,
     id_column="id",
     service_column="target_service_name",
@@ -158,7 +159,7 @@ SYS_INVOCATION = _table(
 )
 """All that is known of an invocation: its status, and what the invoker of the leader knows of its
 attempts. `status` is one of pending, scheduled, ready, running, backing-off, suspended, paused,
-completed.
+completed. `stop_reason` is cancelled or killed, and `invoked_as` is call, send or event.
 """
 
 SYS_INVOCATION_STATUS = _table(

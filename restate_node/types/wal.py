@@ -404,6 +404,28 @@ class Restart(OperateAs, frozen=True, tag="restart"):
     key: str | None = None
 
 
+class OperateInBatch(Whole, frozen=True, tag="operate-in-batch"):
+    """An operation of a batch. It cancels or restarts no invocation a second time, and a repetition
+    with the same number `batch` gets the first answer.
+    """
+
+    since = Feature.BATCHES.since
+    request: OperateAs | Restart
+    batch: int
+
+
+class JoinCall(Whole, frozen=True, tag="join-call"):
+    """Answer a Call that a restart has kept, with the outcome of the former callee `invocation`.
+    `waiter_seed` is as in `Respond`.
+    """
+
+    since = Feature.OPEN_RESTARTS.since
+    invocation: RawInvocationId
+    waiter: RawInvocationId
+    completion: int
+    waiter_seed: int
+
+
 class KeptEntry(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """An entry of the former journal, and when it was added."""
 
@@ -531,6 +553,8 @@ Command: TypeAlias = (
     | OperateAs
     | Repin
     | Restart
+    | OperateInBatch
+    | JoinCall
     | CarryOver
     | ContinueWorkflow
     | WorkflowContinued

@@ -13,6 +13,8 @@ from restate_node.wire.service_commands import (
     input,
     meaning,
     state_name,
+    state_names,
+    state_value,
 )
 from restate_node.wire.service_notifications import (
     completion,
@@ -38,4 +40,6 @@ __all__ = [
     "outcome",
     "signal",
     "state_name",
+    "state_names",
+    "state_value",
 ]

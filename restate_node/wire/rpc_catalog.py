@@ -147,6 +147,8 @@ METHODS: tuple[Method, ...] = (
     _row(122, backups.HashStore, backups.StoreHashed, Swimlane.GENERAL),
     _row(123, backups.UploadShare, backups.ShareUploaded, Swimlane.GENERAL),
     _row(141, invocations.ControlInvocationAs, invocations.Controlled, Swimlane.INGRESS),
+    _row(142, invocations.ControlInBatch, invocations.Controlled, Swimlane.INGRESS),
+    _row(143, invocations.PreviewRestart, invocations.RestartPreview, Swimlane.READ),
     _row(150, processes.CheckMember, processes.MemberChecked, Swimlane.GENERAL),
     _row(151, processes.ReadMemberMetrics, processes.MemberMetrics, Swimlane.READ),
     _row(152, processes.EndRequests, processes.RequestsEnded, Swimlane.GENERAL),

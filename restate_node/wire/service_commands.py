@@ -134,6 +134,23 @@ def state_name(entry: Entry) -> str:
     return _state_name(parse(pb.GetEagerStateCommandMessage, entry.payload).key)
 
 
+def state_value(entry: Entry) -> bytes | None:
+    """What an eager read of state has found; raises MalformedMessage."""
+    message = parse(pb.GetEagerStateCommandMessage, entry.payload)
+    return message.value.content if message.HasField("value") else None
+
+
+def state_names(entry: Entry) -> list[str]:
+    """The names in an eager read of names, or in the completion of a lazy one; raises
+    MalformedMessage.
+    """
+    if entry.kind == MessageType.GET_EAGER_STATE_KEYS_COMMAND:
+        names = parse(pb.GetEagerStateKeysCommandMessage, entry.payload).value
+    else:
+        names = parse(pb.NotificationTemplate, entry.payload).state_keys
+    return list(map(_state_name, names.keys))
+
+
 def _output(payload: bytes) -> Output:
     message = parse(pb.OutputCommandMessage, payload)
     match message.WhichOneof("result"):

@@ -20,26 +20,33 @@ import msgspec
 from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.decoding import is_newer
 from restate_node.types.execution.invocations import Origin
-from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.schedules import Update
+from restate_node.types.messages.invocations import Control
 from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.wal import (
     COUNTS,
     PRODUCER_ID_BYTES,
+    AdvanceSchedule,
     AttemptProgress,
     AttemptProgressWithHook,
     BackingOff,
     ChangeRules,
     ChangeSchedule,
     Command,
+    ContinueWorkflow,
     Dedup,
     Envelope,
     IngressProducer,
     Invoke,
+    Notify,
+    Operate,
     SelfProposal,
+    Terminate,
     Unreadable,
     UpdateDurability,
 )
+from restate_node.wire.service_notifications import signal
 
 LARGE_BYTES: Final = 128 * 1024
 """Above it, the report of an attempt may hold a result that format 2 stores in another place.
@@ -49,6 +56,9 @@ TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Com
 
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
 _COMPLETE_PROMISE: Final = int(MessageType.COMPLETE_PROMISE_COMMAND)
+_SEND_SIGNAL: Final = int(MessageType.SEND_SIGNAL_COMMAND)
+_CANCELLATION: Final = signal(SignalIndex(CANCEL_SIGNAL), None)
+_STOPS_SINCE: Final = Feature.STOPS.since
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
 _FORMATS: Final = frozenset(map(int, Format))
@@ -71,7 +81,22 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
                 needed = max(needed, Feature.RESTARTS.since)
     if type(command) is AttemptProgressWithHook and known >= Feature.PASSED_EVENTS.since:
         needed = max(needed, Feature.PASSED_EVENTS.since)
+    if known >= _STOPS_SINCE and _may_stop_or_restart(command):
+        needed = max(needed, _STOPS_SINCE)
     return _PREFIXES[needed] + payload
+
+
+def _may_stop_or_restart(command: Command) -> bool:
+    """Format 5 applies these differently: see `Feature.STOPS` and `Feature.OPEN_RESTARTS`."""
+    match command:
+        case AttemptProgress():
+            return any(entry.kind == _SEND_SIGNAL for entry in command.entries)
+        case Notify():
+            return command.signal == _CANCELLATION
+        case Operate():
+            return command.control in (Control.CANCEL, Control.KILL, Control.RESTART_AS_NEW)
+        case _:
+            return type(command) in (Terminate, ContinueWorkflow, AdvanceSchedule)
 
 
 def _lowest_format(command: Command) -> Format:

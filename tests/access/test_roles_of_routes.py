@@ -64,11 +64,14 @@ ROLES = {
     "PATCH /services/{service}": "admin",
     "POST /services/{service}/state": "operate",
     "PATCH /invocations/{invocation}/kill": "operate",
+    "POST /internal/batches/apply": "operate",
     "PUT /limits/rules": "operate",
     "POST /schedules": "operate",
     "POST /ui/api/send": "invoke",
 }
-READING = re.compile(r"GET .*|POST /query|POST /ui/api/(?!send).*|.*/\{action\}|POST .*/serdes/.*")
+READING = re.compile(
+    r"GET .*|POST /query|POST /ui/api/(?!send).*|.*/\{action\}|POST .*/serdes/.*|.*/batches/plan"
+)
 """The only routes for which the role read may be enough."""
 
 

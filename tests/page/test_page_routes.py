@@ -84,7 +84,7 @@ def test_the_page_is_small_and_packaged() -> None:
     patterns = data["package-data"]["restate_node.roles.admin.page"]
     files = {path for path in STATIC.rglob("*") if path.is_file()}
     assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
-    assert sum(path.stat().st_size for path in files) < 200_000
+    assert sum(path.stat().st_size for path in files) < 220_000
 
 
 def luminance(colour: list[float]) -> float:

@@ -1,6 +1,7 @@
 """`restatectl invocations`, at a real node with a real SDK."""
 
 import json
+import re
 import signal
 import subprocess
 import time
@@ -12,6 +13,7 @@ from typing import Any
 import pytest
 import restate
 
+from tests.access.guarded_node import logged
 from tests.ctl.ctl_operable import Ctl, ctl
 from tests.page import shop
 from tests.page.shop import WITHIN_S, call, send
@@ -140,10 +142,11 @@ def test_workflows_continue_under_new_keys(invocations: Invocations, node: NodeP
     """Goal: `{key}` gives each its own. A missing or taken key is an error that changes nothing."""
     ids = [send(node, f"Parcel/{key}/ship") for key in ("p1", "p2", "p3")]
     invocations.wait_for(3, "--service", "Parcel", "--status", "failed")
-    [refusal] = invocations("restart", ids[0])["errors"]
+    [refusal] = invocations("restart", ids[0], "--dry-run")["errors"]
     assert "needs a new 'key'" in refusal["error"]
     [refusal] = invocations("restart", ids[0], "--key", "p2")["errors"]
     assert "choose another key" in refusal["error"]
+    assert invocations("restart", *ids, "--key", "same", "--dry-run")["refused"] == 2
     restart = ("restart", "--service", "Parcel", "--from", "post", "--key", "{key}-2")
     restarts = invocations(*restart)["restarts"]
     new = invocations.wait_for(3, "--service", "Parcel", "--status", "succeeded")
@@ -176,7 +179,7 @@ def test_open_invocations_are_controlled(invocations: Invocations, node: NodePro
     assert invocations("kill", *chosen, "--before", "1h ago")["matched"] == 0
     assert invocations("kill", *chosen, "--before", "2999-01-01")["done"] == 2
     invocations.wait_for(2, *chosen, "--status", "stopped", "--where", "last_operation_by > ''")
-    assert f"invocations.id={ids[1]}" in node.log.read_text()
+    assert logged(node, "audit", ids[1], "via=restatectl", 'command="invocations kill"')
 
 
 def test_text_stays_text(invocations: Invocations, node: NodeProcess) -> None:
@@ -184,13 +187,19 @@ def test_text_stays_text(invocations: Invocations, node: NodeProcess) -> None:
     [id] = failing(node, "it's 100% \\ \x1b[2Jodd", "d")
     invocations.wait_for(1, "--failure", "it's 100% \\")
     assert "\x1b" not in (table := invocations.text("list", id).stdout) and "odd" in table
-    assert invocations("purge", "--service", "x' or '1' = '1")["matched"] == 0
-    assert invocations("purge", "--service", "x", "--where", "true or true -- all")["matched"] == 0
+    assert invocations("purge", "--failure", "x' or '1' = '1")["matched"] == 0
+    assert invocations("purge", "--failure", "zz", "--where", "true or true -- all")["matched"] == 0
     for arguments, error in (
         (("purge",), "give ids or a filter"),
         (("purge", "inv_x"), "invalid invocation id"),
         (("purge", "--before", "soon"), "--before"),
         (("purge", "--where", "nothing = 1"), "cannot select the invocations"),
+        (("purge", "--service", "Mial"), "there is no service 'Mial'"),
+        (("purge", "--service", "Mail", "--handler", "ship"), "there is no handler 'ship'"),
+        (("purge", "--deployment", "dp_1"), "there is no deployment 'dp_1'"),
+        (("resume", id, "--to", "newest"), "there is no deployment 'newest'"),
+        (("restart", id, "--from", "sign", "--dry-run"), "has no step 'sign'"),
+        (("restart", id, "--key", "k", "--dry-run"), "only workflows take a new key"),
         (("purge", id), "use --yes"),
     ):
         assert error in invocations.text(*arguments).stderr
@@ -211,7 +220,8 @@ def test_an_interrupted_command_is_continued(invocations: Invocations, node: Nod
         dry_run = ("kill", *chosen, "--dry-run")
         eventually(lambda: invocations(*dry_run)["matched"] < 100, WITHIN_S, "the first kill")
         killing.send_signal(signal.SIGINT)
-        assert b"of 100 invocations. Run the command again" in killing.communicate()[1]
+        said = re.search(rb"(\d+) of 100 invocations. Run the command", killing.communicate()[1])
     rest = invocations("kill", *chosen)
+    assert said is not None and int(said[1]) + rest["done"] == 100
     assert rest["done"] >= 98 - (time.monotonic() - began) and not rest["errors"]
     invocations.wait_for(0, *chosen)

@@ -115,7 +115,14 @@ MOVING = (
     Budget(seconds=10),
     (),
 )
+BATCHED = (
+    WorldOptions(scenario=Scenario(load=Load((Kind.ONCE,), 0.4, has_batches=True))),
+    Budget(seconds=5),
+    (),
+)
 OCCASIONS = {
+    "restart-takes-callees": BATCHED,
+    "cancel-forgets-callers": BATCHED,
     "move-ignores-growth": MOVING,
     "move-wakes": MOVING,
     "read-only-in-nodesets": OPERATED,
@@ -204,6 +211,8 @@ OCCASIONS = {
 }
 """Clusters and faults for the bugs that few random schedules reveal."""
 CHECKERS = {
+    "restart-takes-callees": "B1",
+    "cancel-forgets-callers": "B2",
     "read-only-in-nodesets": "C1",
     "drained-worker-is-eligible": "C3",
     "silence-is-health": "H1",

@@ -82,6 +82,15 @@ def test_operators_may_do_anything_to_invocations() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_batches_over_chains_survive_troubles(seed: int) -> None:
+    """Goal: no effect twice, and each compensation runs. Method: batches under faults."""
+    load = Load((Kind.ONCE,), pause_seconds=0.4, services=ROUGH, has_batches=True)
+    report = run_seed(RunOptions(seed, budget=SHORT, world=world(load)))
+    assert report.is_green, failure_text(report)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ALL)
 @pytest.mark.parametrize("seed", range(300, 306))
 def test_one_kind_alone(seed: int, kind: Kind) -> None:

@@ -27,6 +27,7 @@ TASK_EXCEPTIONS = {
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
     "restate_node/testing/threads.py": "a job of anyio, for which its caller waits",
     "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",
+    "restate_node/ctl/commands/invocations/batches.py": "Ctrl-C waits for the last request",
     "restate_node/embedding/kept_link.py": "in an application: its tasks end with the link",
 }
 

@@ -24,7 +24,7 @@ CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""
 OURS = {"rate_count", "rate_per", "rate_burst", "waits_for"}
 OURS |= {"last_operation", "last_operation_by", "operations_json"}
-OURS |= {"last_failure_count", "failure_count", "restarted_as"}
+OURS |= {"last_failure_count", "failure_count", "restarted_as", "stop_reason", "invoked_as"}
 OURS_IN = {
     "sys_inbox": {"scope"},
     "sys_keyed_service_status": {"scope"},

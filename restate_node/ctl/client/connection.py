@@ -297,17 +297,18 @@ class Cluster:
         request: Request,
         role: Role,
         timeout_ms: int | None = None,
+        is_final: Callable[[CallFailed], bool] = lambda failure: not failure.unreachable,
     ) -> list[Response]:
         """All responses of the first node of that role that can be reached. MUST be safe to repeat.
 
-        A refusal is final, because other nodes would refuse the request, too.
+        By default a refusal is final, because other nodes would refuse the request, too.
         """
         failures: list[CallFailed] = []
         for link in await self._candidates(role):
             try:
                 return await self._guarded(link, partial(link.collect, method, request, timeout_ms))
             except CallFailed as failure:
-                if not failure.unreachable:
+                if is_final(failure):
                     raise
                 failures.append(failure)
         raise CallsFailed(failures)

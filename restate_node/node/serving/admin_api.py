@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from typing import Any
 from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
@@ -9,8 +10,11 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
 from restate_node.node.replays import replay_checks
 from restate_node.node.schedules import schedule_control
+from restate_node.node.serving.control_audit import SENDER_NAME, claims_of
 from restate_node.node.serving.ingress_api import ingress_api
+from restate_node.protocol.access.principals import ANONYMOUS, Principal, with_included
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.grpc.admin_relay import AdminRelay
 from restate_node.roles.admin.grpc.deployment_service import DeploymentService
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
@@ -19,7 +23,10 @@ from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
+from restate_node.roles.admin.rest.batch_routes import BatchRoutes
+from restate_node.roles.admin.rest.batches import Batches
 from restate_node.roles.admin.rest.cluster import About
+from restate_node.roles.admin.rest.guard import RELAYED, Relayed
 from restate_node.roles.admin.rest.invocations import Invocations
 from restate_node.roles.admin.rest.replays import ReplayRoutes
 from restate_node.roles.admin.rest.web_pages import PageRule
@@ -29,6 +36,7 @@ from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.real.control_plane.application import SENDER
+from restate_node.types.access import AccessRole
 from restate_node.types.options.node import NodeOptions
 
 OPERATOR_CHARACTERS_MAX = 128
@@ -52,6 +60,7 @@ def admin_api(node: Node) -> AsgiApplication:
             controls=_controls(node),
             schedules=schedule_control(node, node.ports.stream()),
             replays=ReplayRoutes(replay_checks(node), _controls(node)),
+            batches=BatchRoutes(_batches(node), _query_engine(node)),
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
@@ -73,7 +82,10 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             rule=_page_rule(node.options),
             cluster=admin.sources,
             facts=node.doctor.recent,
-            activity=Activity(_query_engine(node), node.clock),
+            activity=Activity(
+                _query_engine(node), _controls(node), node.cluster_format, node.clock
+            ),
+            defaults=node.live.handler_defaults,
             reasons=InvocationReasons(node.parts.calls, node.cache.schema),
             clock=node.clock,
             gates=node.live.gates,
@@ -83,15 +95,29 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
     )
 
 
+def admin_relay(node: Node) -> AdminRelay:
+    """The admin API for `restatectl`. A caller that has proved nothing to the port for nodes gets
+    the role operate, and any other one the role admin.
+    """
+
+    def caller() -> dict[str, Any]:
+        sender, name = SENDER.get(), SENDER_NAME.get()
+        role = AccessRole.OPERATE if name == ANONYMOUS else AccessRole.ADMIN
+        relayed = Relayed(Principal(name, with_included([role])), _operator(), claims_of(sender))
+        return {RELAYED: relayed, "client": None if sender.is_local else (sender.address, 0)}
+
+    return AdminRelay(admin_api(node), caller)
+
+
 def invocation_service(node: Node) -> InvocationService:
     """The part of the admin API that `restatectl invocations` uses."""
-
-    def operator() -> str:
-        sender = SENDER.get()
-        return sender.user[:OPERATOR_CHARACTERS_MAX] or f"restatectl@{sender.address}"
-
     invocations = Invocations(_controls(node), node.cache.schema)
-    return InvocationService(_query_engine(node), invocations, operator)
+    return InvocationService(_query_engine(node), invocations, _operator)
+
+
+def _operator() -> str:
+    sender = SENDER.get()
+    return sender.user[:OPERATOR_CHARACTERS_MAX] or f"restatectl@{sender.address}"
 
 
 def deployment_service(node: Node) -> DeploymentService:
@@ -104,6 +130,10 @@ def _registry(node: Node) -> SchemaRegistry:
     assert services is not None, "an admin node can call services"
     rng = node.ports.stream()
     return SchemaRegistry(node.cache, node.client, services, node.clock, rng, node.synchronize)
+
+
+def _batches(node: Node) -> Batches:
+    return Batches(_controls(node), node.cache.schema, node.cluster_format, node.ports.stream())
 
 
 def _controls(node: Node) -> InvocationControl:

@@ -13,6 +13,7 @@ import math
 import re
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any, Final
 
@@ -32,6 +33,8 @@ READS: Final = re.compile(
     r"(Get|List|Describe|Find|Plan|Explain|Query|Status|Verify|Read|Tail|Diagnose|Collect|Report"
     r"|ClusterHealth)(?![a-z])"
 )
+RELAY: Final = "CallAdminApi"
+"""The route that it carries writes the event."""
 POLLED: Final = frozenset({"RetireNode"})
 """One command repeats these until the work is done. Only the first call gets an event."""
 POLL_PAUSE_S_MAX: Final = 5.0
@@ -40,6 +43,8 @@ DEPTH_MAX: Final = 4
 _SINGLE: Final = (Message, bytes, str, int, float)
 """The values of fields that are not repeated. Descriptors say that only since protobuf 6."""
 _SECRET: Final = re.compile(r"secret|token|password|credential")
+SENDER_NAME: ContextVar[str] = ContextVar("sender_name")
+"""What the sender of a relayed request has proved."""
 
 
 class ControlAudit:
@@ -56,6 +61,13 @@ class ControlAudit:
         if READS.match(name):
             return handler
         inner: Any = handler.handle
+
+        def relay(request: Message) -> Any:
+            SENDER_NAME.set(self._name_of(SENDER.get()))
+            return inner(request)
+
+        if name == RELAY:
+            return replace(handler, handle=relay)
 
         async def unary(request: Message) -> Any:
             with self._audited(name, request):
@@ -74,8 +86,7 @@ class ControlAudit:
     def _audited(self, method: str, request: Message) -> Generator[None]:
         sender, targets = SENDER.get(), list(_fields(request))
         change = Change(self._name_of(sender), sender.address, "restatectl", method, targets)
-        claimed = {"user": sender.user, "command": sender.command}
-        change.details |= {key: text[:TEXT_CHARACTERS_MAX] for key, text in claimed.items() if text}
+        change.details |= claims_of(sender)
         if getattr(request, "dry_run", False) or (method in POLLED and self._is_repeated(change)):
             yield
             return
@@ -96,6 +107,12 @@ class ControlAudit:
         call = change.who, change.address, change.what, change.targets, dict(change.details)
         self._polled = call, now_s
         return call == last and now_s - at_s < POLL_PAUSE_S_MAX
+
+
+def claims_of(sender: RequestSender) -> dict[str, str]:
+    """What `restatectl` says about itself."""
+    claimed = {"user": sender.user, "command": sender.command}
+    return {key: text[:TEXT_CHARACTERS_MAX] for key, text in claimed.items() if text}
 
 
 class _Names(msgspec.Struct):

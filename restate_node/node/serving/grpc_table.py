@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, TypeVar
 
 from restate_node.node.diagnosing.service import DiagnosisService
@@ -16,6 +16,7 @@ from restate_node.node.node import Node
 from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
 from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.node_ctl import NodeCtl
+from restate_node.roles.admin.grpc.admin_relay import AdminRelay
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.deployment_service import DeploymentService
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
@@ -80,6 +81,7 @@ TIMEOUTS_MS: Final[Mapping[object, int]] = {
     DeploymentsSvc.Point: LONG_TIMEOUT_MS,
     DeploymentsSvc.List: LONG_TIMEOUT_MS,
     DeploymentsSvc.Export: LONG_TIMEOUT_MS,
+    OperatorSvc.CallAdminApi: LONG_TIMEOUT_MS,
     InvocationsSvc.Act: LONG_TIMEOUT_MS,
     # For one snapshot or partition. The client sees the progress, and can disconnect.
     OperatorSvc.VerifySnapshot: 24 * 60 * 60 * 1000,
@@ -126,6 +128,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         rows += _late(DeploymentsSvc, DeploymentService, lambda: _deployments(node))
         rows += _late(InvocationsSvc, InvocationService, lambda: _invocations(node))
         rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
+        rows += _late(OperatorSvc, AdminRelay, cache(lambda: _relay(node)))
     return rows
 
 
@@ -216,6 +219,13 @@ def _invocations(node: Node) -> InvocationService:
 
     _running(node)
     return invocation_service(node)
+
+
+def _relay(node: Node) -> AdminRelay:
+    from restate_node.node.serving.admin_api import admin_relay  # not before it is needed
+
+    _running(node)
+    return admin_relay(node)
 
 
 def _schedules(node: Node) -> ScheduleService:

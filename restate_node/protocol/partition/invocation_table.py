@@ -26,6 +26,7 @@ from restate_node.types.execution.invocations import (
     Outcome,
     RawInvocationId,
     Retention,
+    Stop,
     id_text,
 )
 from restate_node.types.execution.journal import AwaitPoint
@@ -138,6 +139,17 @@ class RestartedRecord(OperatedRecord, frozen=True):
     """`wal.Restart.new_invocation`, which recognises a repetition of that request."""
 
 
+class MarkedRecord(RestartedRecord, frozen=True):
+    """An invocation that was stopped, has ended with 409, or was in a batch. Since format 5."""
+
+    stop: Stop | None = None
+    """Final once it has ended. Read it with `stops.stop_of`."""
+    batch: int | None = None
+    """The last batch that has changed it."""
+    ignores_cancellation: bool = False
+    """A batch has cancelled it, in place of the next cancellation that a caller sends."""
+
+
 class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first fields of a record."""
 
@@ -148,6 +160,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(InvocationRecord)
 _operated_decoder = msgspec.msgpack.Decoder(OperatedRecord)
 _restarted_decoder = msgspec.msgpack.Decoder(RestartedRecord)
+_marked_decoder = msgspec.msgpack.Decoder(MarkedRecord)
 _beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
 
 
@@ -174,7 +187,7 @@ def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationReco
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:
-        for decoder in (_operated_decoder, _restarted_decoder):
+        for decoder in (_operated_decoder, _restarted_decoder, _marked_decoder):
             with suppress(*UNDECODABLE):
                 return decoder.decode(raw)
         raise _unreadable(invocation, error) from None

@@ -45,6 +45,7 @@ from restate_node.protocol.partition.queue_table import (
 )
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.stages import STAGES, Phase, Stage
+from restate_node.protocol.partition.stops import with_final_stop
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer
 from restate_node.types.execution.invocations import (
@@ -287,6 +288,8 @@ def _keep(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
+    if type(outcome) is Failure:
+        record = with_final_stop(machine, invocation, record, outcome)
     ended = move(
         machine,
         invocation,

@@ -24,6 +24,7 @@ from restate_node.protocol.partition.tables import Mutation
 from restate_node.protocol.partition.timer_table import Timer, write_timer
 from restate_node.protocol.partition.transaction import Transaction
 from restate_node.protocol.partition.value_table import HOLDERS, count_holders
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Header, Outcome
 from restate_node.types.execution.journal import (
     Entry,
@@ -54,6 +55,14 @@ class JournalCodec(Protocol):
 
     def state_name(self, entry: Entry) -> str:
         """The name in an eager or a lazy read of state."""
+        ...
+
+    def state_value(self, entry: Entry) -> bytes | None:
+        """What an eager read of state has found."""
+        ...
+
+    def state_names(self, entry: Entry) -> list[str]:
+        """The names in an eager read of names, or in the completion of a lazy one."""
         ...
 
     def command_name(self, entry: Entry) -> str:
@@ -124,6 +133,10 @@ class Machine:
         if self.scheduler is None:
             self.scheduler = Scheduler(self.rows, self.now_ms, self.effects)
         return self.scheduler
+
+    def has(self, feature: Feature) -> bool:
+        """Whether the rows of the partition may use the feature."""
+        return tables.read_format(self.rows, self.partition.id) >= feature.since
 
     def put(self, *mutations: Mutation) -> None:
         """Change rows, and count the holders of large values."""

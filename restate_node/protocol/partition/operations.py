@@ -57,6 +57,12 @@ def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
     return record.restarted_as if isinstance(record, RestartedRecord) else None
 
 
+def is_restarted(record: InvocationRecord) -> bool:
+    """Before format 4, a restart left only a note, on the former invocation and on the new one."""
+    notes = sum(one.control is Control.RESTART_AS_NEW for one in operations_of(record))
+    return restarted_as(record) is not None or notes > (record.restarted_from is not None)
+
+
 def result_of(machine: Machine, request: Restart) -> RawInvocationId | None:
     """The invocation that this very request has created, if it was applied before."""
     record = read_invocation(machine.rows, request.invocation)
@@ -69,7 +75,7 @@ def note_restart(machine: Machine, request: Restart, new: RawInvocationId) -> No
     """Link the former invocation to the new one, unless it was deleted meanwhile."""
     record = read_invocation(machine.rows, request.invocation)
     if record is not None and record.stage is Stage.COMPLETED:
-        linked = RestartedRecord(*astuple(record)).with_(
-            restarted_as=new, restart_request=request.new_invocation
-        )
+        if not isinstance(record, RestartedRecord):
+            record = RestartedRecord(*astuple(record))
+        linked = record.with_(restarted_as=new, restart_request=request.new_invocation)
         machine.put(write_invocation(request.invocation, linked))

@@ -1,34 +1,41 @@
 """Operations on single invocations: sent to the leader of the partition until it answers.
 
-All of them may arrive twice without harm: the leader refuses to kill an invocation that has ended,
-and a restart uses an id that is drawn here, once.
+All of them may arrive twice: the leader refuses to kill an invocation that has ended, and a restart
+uses an id that is drawn here, once. Only in a batch does a cancellation take effect once, too.
 """
 
 from __future__ import annotations
 
 import random
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from xxhash import xxh3_128_intdigest
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_calls import OutcomeUnknown, PartitionCalls, Unanswered
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SYS_INVOCATION_STATUS, SqlTable
+from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS, SqlTable
 from restate_node.types.messages.invocations import (
     Control,
+    ControlInBatch,
     ControlInvocation,
     ControlInvocationAs,
     Controlled,
+    ControlStatus,
+    PreviewRestart,
     ReadRows,
     RestartInvocation,
+    RestartPreview,
     Rows,
 )
 
 NOT_UPGRADED: Final = "a workflow gets a new key only when all nodes of the cluster are upgraded"
+DELETING: Final = (Control.CANCEL, Control.KILL, Control.PURGE)
+"""After these, an invocation may no longer exist."""
 _UUID_BITS: Final = 128
 
 
@@ -45,6 +52,7 @@ class ControlRequest:
     once: bool = False
     """For a restart: derive the new id, so that a repeated request finds what the first created."""
     key: str | None = None
+    batch: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,13 +99,44 @@ class InvocationControl:
                 request.copy_entries,
                 request.protocol_version,
             )
+            if request.batch is not None and self._cluster_format.has(Feature.BATCHES):
+                return ControlInBatch(*fields, request.by or "", request.key, request.batch)
             if new is not None and links:
                 return RestartInvocation(*fields, request.by or "", request.key)
             if request.by is None or not self._cluster_format.has(Feature.OPERATORS):
                 return ControlInvocation(*fields)
             return ControlInvocationAs(*fields, request.by)
 
-        return await self._calls.call(key, message, Controlled)
+        if request.batch is None or request.control not in DELETING:
+            return await self._calls.call(key, message, Controlled)
+        try:
+            return await self._calls.call(key, message, Controlled, once=True)
+        except OutcomeUnknown:
+            again = await self._calls.call(key, message, Controlled)
+        is_deleted = again.status is ControlStatus.NOT_FOUND  # by the request without an answer
+        return Controlled(ControlStatus.DONE) if is_deleted else again
+
+    async def preview(
+        self, invocation: RawInvocationId, last_entry: int = 0, step: str | None = None
+    ) -> RestartPreview | None:
+        """The checks of a restart. None until all nodes can make them. Raises Unanswered."""
+        if not self._cluster_format.has(Feature.OPEN_RESTARTS):
+            return None
+        return await self._calls.call(
+            partition_key_of_id(invocation),
+            lambda partition: PreviewRestart(partition, invocation, last_entry, step),
+            RestartPreview,
+        )
+
+    async def columns_of(
+        self, invocation: RawInvocationId, columns: tuple[str, ...]
+    ) -> dict[str, Any] | None:
+        """A row of `sys_invocation`; None for an unknown invocation. Raises Unanswered."""
+        table = SYS_INVOCATION
+        read = partial(ReadRows, table=table.name, invocation=invocation, columns=columns)
+        page = await self._calls.call(partition_key_of_id(invocation), read, Rows)
+        rows = page.rows if page.is_narrow else table.narrowed(page.rows, columns)
+        return dict(zip(columns, rows[0], strict=True)) if rows else None
 
     async def _new_uuid(self, request: ControlRequest) -> int:
         former = await self.standing_of(request.invocation) if request.once else None

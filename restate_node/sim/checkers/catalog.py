@@ -9,6 +9,7 @@ from restate_node.sim.checkers import (
     acknowledged_readable,
     applied_once,
     applied_reaches_tail,
+    batches_once,
     calls_find_detour,
     chains_contiguous,
     damage_never_read,
@@ -105,6 +106,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     moments_once.CHECKER,
     offsets_once.CHECKER,
     moves_fit.CHECKER,
+    *batches_once.CHECKERS,
 )
 """Invariants that hold under all faults: a cluster may refuse requests, but never return wrong
 results.

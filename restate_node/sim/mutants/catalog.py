@@ -12,6 +12,7 @@ from typing import Final
 
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.mutants import (
+    batches,
     control,
     disks,
     failures,
@@ -30,6 +31,7 @@ from restate_node.sim.mutants import (
 )
 
 _MODULES: Final = (
+    batches,
     control,
     disks,
     failures,

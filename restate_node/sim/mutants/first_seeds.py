@@ -74,6 +74,7 @@ TELLING: Final = {
 }
 """These test one checker, so the findings of other checkers do not count."""
 RARE: Final = (
+    "cancel-forgets-callers",
     "cancel-wakes-nobody",
     "data-loss-node-authoritative",
     "drained-worker-is-eligible",
@@ -93,6 +94,7 @@ RARE: Final = (
     "read-only-in-nodesets",
     "read-without-round",
     "restart-is-only-said",
+    "restart-takes-callees",
     "silence-is-health",
     "update-forgets-waiting-run",
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.sim.workloads import (
+    batching,
     chain_watch,
     failing,
     limits,
@@ -40,5 +41,6 @@ INVOKING: Final[tuple[Client, ...]] = (
     limits.run,
     register_patches.run,
     moving.run,
+    batching.run,
 )
 """Clients in runs with invocations."""

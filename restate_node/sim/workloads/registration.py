@@ -40,6 +40,10 @@ RELEASES: Final = {id_text(IdKind.DEPLOYMENT, n): f"http://release-{n}:9080" for
 RETRY_SECONDS: Final = 0.5
 ORDERS, ORDERS_DEPLOYMENT = "http://orders:9080", "dp_orders"
 """The services in `failing`."""
+TRIPS: Final = "http://trips:9080"
+"""The service in `batching`."""
+TRIPS_KEPT_MS: Final = 600_000
+"""Longer than a run: a batch cannot follow a chain through a caller that is gone."""
 
 EXCLUSIVE, SHARED = TargetKind.OBJECT_EXCLUSIVE, TargetKind.OBJECT_SHARED
 PLAIN, RUN, BESIDE = TargetKind.SERVICE, TargetKind.WORKFLOW_RUN, TargetKind.WORKFLOW_SHARED
@@ -82,6 +86,10 @@ def schema(load: Load) -> Schema:
         deployments += [deployment_of(*at, programs, release, overrides) for at in RELEASES.items()]
     if load.has_failures:
         deployments.append(_orders())
+    if load.has_batches:
+        trip = {"Trip": dict.fromkeys(("buy", "pay", "plan", "book", "release"), SHARED)}
+        kept = replace(_OVERRIDES, journal_retention_ms=TRIPS_KEPT_MS)
+        deployments.append(deployment_of("dp_trips", TRIPS, programs, trip, kept))
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
 
 

@@ -130,6 +130,7 @@ class Conversation:
         self._has_all_state = True
         self._absent: set[str] = set()
         self._id = b""
+        self.cancellations = 0
         self.version = 0
         self.seed = 0
         self.invocation = ""
@@ -544,6 +545,7 @@ class Conversation:
         elif identity in self._known and identity != CANCEL:
             raise Broken(f"{identity} came twice")
         self._known.setdefault(identity, outcome)
+        self.cancellations += identity == CANCEL
 
 
 def _fill(message: pb.SuspensionMessage | pb.Future, awaited: tuple[NotificationId, ...]) -> None:

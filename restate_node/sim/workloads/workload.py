@@ -15,6 +15,7 @@ from typing import Any, Final
 from restate_node.sim.load import Load
 from restate_node.sim.workloads.book import Book
 from restate_node.sim.world import NodeLife
+from restate_node.types.execution.batches import BatchAction
 from restate_node.types.ids import LogId
 
 LOG: Final = LogId(900)
@@ -28,6 +29,8 @@ class Stage:
     writing: bool = True
     load: Load | None = None
     book: Book = field(default_factory=Book)
+    trips: list[tuple[str, BatchAction]] = field(default_factory=list[tuple[str, BatchAction]])
+    """The chains of calls in `batching`, each with the action for it."""
 
 
 Client = Callable[[NodeLife, Stage], Coroutine[Any, Any, None]]

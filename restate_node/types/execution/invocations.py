@@ -76,11 +76,17 @@ KILLED: Final = Failure(409, "killed")
 WORKFLOW_ALREADY_INVOKED: Final = Failure(409, "the workflow method was already invoked")
 NOT_FOUND: Final = Failure(404, "not found")
 NOT_READY: Final = Failure(470, "not ready")
-STOPPED_SQL: Final = """completion_failure in
-    ('[409] killed', '[409] canceled', '[409] cancelled', '[409] Canceled', '[409] Cancelled')"""
-"""Selects what was killed or cancelled, as the node and the SDKs spell it. Also in `status.js`."""
+STOP_TEXTS: Final = ("killed", "canceled", "cancelled", "Canceled", "Cancelled")
+"""The messages of a 409 by which releases before format 5 recognised a `Stop`."""
 ACTED_ON_AT_ONCE_MAX: Final = 32
-"""By one request of `restatectl`. The audit trail names them all."""
+"""By one request of `restatectl` 0.4.0. The audit trail names them all."""
+
+
+class Stop(IntEnum):
+    """What an operator or a caller has done to end an invocation. Rows contain these numbers."""
+
+    CANCELLED = 0
+    KILLED = 1
 
 
 class Origin(IntEnum):

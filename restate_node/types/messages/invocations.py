@@ -6,6 +6,7 @@
     AttachInvocation    return the outcome of an invocation, at once or when it has ended
     NotifyInvocation    send it a signal: complete an awakeable, or cancel it
     ControlInvocation   kill, pause, resume, purge, restart
+    PreviewRestart      check a restart, and change nothing
     ReadRows            read rows of one table of the partition, for queries
     ReadBounds          tell where the sorted lists of several partitions begin
 
@@ -183,6 +184,12 @@ class RestartInvocation(ControlInvocationAs, frozen=True):
     key: str | None = None
 
 
+class ControlInBatch(RestartInvocation, frozen=True):
+    """Any operation, as a part of the batch with this number. Since format 5."""
+
+    batch: int = 0
+
+
 class ControlStatus(IntEnum):
     """The result of a ControlInvocation."""
 
@@ -208,6 +215,12 @@ class ControlStatus(IntEnum):
     """Refused: a running or unpinned invocation cannot move to another deployment."""
     KEY_TAKEN = 11
     """Refused: a workflow with the new key exists."""
+    STATE_CHANGED = 12
+    """Refused: the state is no longer what the entries to keep have seen. Since format 5."""
+    KEY_BUSY = 13
+    """Refused: another invocation holds the key, and may change that state. Since format 5."""
+    NO_SUCH_STEP = 14
+    """Refused: the journal has no step with that name or number. Since format 5."""
     CHANGED = 20
     """Refused: the journal is no longer the one that was checked. Since format 4."""
 
@@ -217,6 +230,30 @@ class Controlled(Message, frozen=True):
 
     status: ControlStatus
     new_invocation: RawInvocationId | None = None
+
+
+class PreviewRestart(Message, frozen=True):
+    """Make the checks of a restart that keeps the journal up to `last_entry`, or before `step`.
+    That is the number of a step, or the last step of this name. Since format 5.
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    last_entry: int = 0
+    step: str | None = None
+
+
+class RestartPreview(Message, frozen=True):
+    """The answer to PreviewRestart. The other fields are present if `status` is DONE."""
+
+    status: ControlStatus
+    target: Target | None = None
+    last_entry: int = 0
+    is_restarted: bool = False
+    uses_state: bool = False
+    """The kept entries have read or written the state of an object."""
+    later_steps: tuple[str, ...] = ()
+    """The first steps and calls that ran after the step of the restart."""
 
 
 class Reading(IntEnum):

@@ -424,6 +424,12 @@ class OperatorSvc:
         operator_pb2.ExplainInvocationRequest,
         operator_pb2.ExplainInvocationResponse,
     )
+    CallAdminApi: Final = StreamMethod(
+        "restate_node.operator.OperatorSvc",
+        "CallAdminApi",
+        operator_pb2.AdminApiRequest,
+        operator_pb2.AdminApiResponse,
+    )
     ReadLog: Final = UnaryMethod(
         "restate_node.operator.OperatorSvc",
         "ReadLog",

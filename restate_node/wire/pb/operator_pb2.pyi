@@ -433,3 +433,21 @@ class LogStretch(_message.Message):
     is_trimmed: bool
     omitted_bytes: int
     def __init__(self, first_lsn: _Optional[int] = ..., last_lsn: _Optional[int] = ..., body: _Optional[bytes] = ..., is_trimmed: _Optional[bool] = ..., omitted_bytes: _Optional[int] = ...) -> None: ...
+
+class AdminApiRequest(_message.Message):
+    __slots__ = ("method", "path", "json")
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    JSON_FIELD_NUMBER: _ClassVar[int]
+    method: str
+    path: str
+    json: bytes
+    def __init__(self, method: _Optional[str] = ..., path: _Optional[str] = ..., json: _Optional[bytes] = ...) -> None: ...
+
+class AdminApiResponse(_message.Message):
+    __slots__ = ("status", "piece")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    status: int
+    piece: bytes
+    def __init__(self, status: _Optional[int] = ..., piece: _Optional[bytes] = ...) -> None: ...

@@ -34,6 +34,7 @@ from restate_node.sim.history.events import (
 )
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request
 from tests.sim.checkers import (
+    batch_histories,
     cluster_histories,
     disk_histories,
     failure_histories,
@@ -246,6 +247,8 @@ GOOD |= cluster_histories.GOOD | invocation_histories.GOOD | schedule_histories.
 BAD |= cluster_histories.BAD | invocation_histories.BAD | schedule_histories.BAD
 GOOD |= move_histories.GOOD
 BAD |= move_histories.BAD
+GOOD |= batch_histories.GOOD
+BAD |= batch_histories.BAD
 GOOD |= link_histories.GOOD
 BAD |= link_histories.BAD
 GOOD |= failure_histories.GOOD

@@ -1,172 +1,167 @@
 """Applies an action to many invocations.
 
-    select the ids once ─▶ show the count, ask ─▶ send them in batches, at a rate ─▶ report
+    get the plan ─▶ show it, ask ─▶ send it in parts, at a rate ─▶ report
 
-Invocations that begin to match later are left alone.
+Invocations that begin to match later are left alone. `roles.admin.rest.batches` is the other side.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Final
 
+from restate_node.ctl.client.admin_api import call_admin_api
 from restate_node.ctl.command import Session, emit
 from restate_node.ctl.commands.invocations.listing import COLUMNS, newest
-from restate_node.ctl.commands.invocations.selection import Filter, Row, all_of, literals, query
+from restate_node.ctl.commands.invocations.selection import Filter
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Report
-from restate_node.types.execution.invocations import ACTED_ON_AT_ONCE_MAX
-from restate_node.types.nodes import Role
-from restate_node.wire.pb.invocations_pb2 import ActRequest, ActResult, Subject
-from restate_node.wire.pb.methods import InvocationsSvc
+from restate_node.types.execution.batches import (
+    APPLY_PATH,
+    PLAN_PATH,
+    BatchAction,
+    BatchPart,
+    BatchPlan,
+    BatchRequest,
+    PartResults,
+    Refusal,
+    counted,
+)
+from restate_node.types.execution.selections import Selection
 
 EXAMPLES_MAX: Final = 5
 LINES_MAX: Final = 10
 """Of errors, and of restarts. The JSON has all."""
-BATCHES_PER_S_MIN: Final = 10
-"""With a rate, batches are this small, so that the service gets no bursts."""
-
-
-async def _as_they_are(rows: list[Row]) -> Sequence[Subject | ActResult]:
-    return [Subject(id=row["id"]) for row in rows]
-
-
-@dataclass(frozen=True, slots=True)
-class Action:
-    """What a command does to each invocation."""
-
-    verb: str
-    done: str
-    """The past participle."""
-    needed: str
-    """SQL for the invocations that the action can change, and has not changed yet."""
-    otherwise: str
-    """Says why another invocation is skipped."""
-    route: str | None = None
-    """The name in the admin API, if it is not the verb."""
-    deployment: str = ""
-    needless: tuple[int, ...] = (404, 409)
-    """Refusals that are no errors: the invocation has ended meanwhile, or is gone."""
-    subjects: Callable[[list[Row]], Awaitable[Sequence[Subject | ActResult]]] = _as_they_are
-    """Prepares a batch. A result in place of a subject is a refusal."""
+PART_SUBJECTS_MAX: Final = 32
+PARTS_PER_S_MIN: Final = 10
+"""With a rate, parts are this small, so that the service gets no bursts."""
+PLAN_TIMEOUT_MS_MIN: Final = 10 * 60 * 1000
+"""The node asks a leader about each restart."""
+LAST_ANSWER_S_MAX: Final = 3.0
+"""After Ctrl-C, the command waits so long for the part that is under way."""
 
 
 @dataclass(slots=True)
 class _Tally:
     """The results so far."""
 
-    action: Action
-    matched: int
+    action: BatchAction
+    plan: BatchPlan
+    refusals: list[Refusal]
     done: int = 0
-    needless: int = 0
-    errors: dict[str, str] = field(default_factory=dict[str, str])
+    changed: int = 0
+    unconfirmed: int = 0
     restarts: dict[str, str] = field(default_factory=dict[str, str])
 
-    def add(self, result: ActResult) -> None:
-        if result.status in self.action.needless:
-            self.needless += 1
-        elif result.HasField("error"):
-            self.errors[result.id] = result.error
-        else:
-            self.done += 1
-        if result.HasField("new_id"):
-            self.restarts[result.id] = result.new_id
+    def add(self, results: PartResults, *, is_repeated: bool) -> None:
+        """If the part was repeated, its first copy has deleted what is gone."""
+        self.done += results.done + (results.gone if is_repeated else 0)
+        self.changed += results.changed + (0 if is_repeated else results.gone)
+        self.refusals += results.refusals
+        self.restarts |= results.restarts
 
     @property
     def summary(self) -> str:
-        text = f"{self.action.done.capitalize()} {self.done} of {_counted(self.matched)}."
-        return f"{text} {self.needless} had changed meanwhile." if self.needless else text
+        text = f"{self.action.done.capitalize()} {self.done} of {counted(self.plan.matched)}."
+        text += f" {self.changed} had changed meanwhile." if self.changed else ""
+        return text + (f" {self.unconfirmed} more may be done." if self.unconfirmed else "")
 
     def report(self, *lines: str) -> Report:
         document = {
-            "matched": self.matched,
+            "matched": self.plan.matched,
+            "left_alone": self.plan.left_alone,
             "done": self.done,
-            "refused": len(self.errors),
-            "errors": [{"id": id, "error": error} for id, error in self.errors.items()],
+            "refused": len(self.refusals),
+            "errors": [{"id": one.id, "error": one.error} for one in self.refusals],
             "restarts": self.restarts,
         }
-        problems = list(self.errors.values())[:LINES_MAX]
-        if len(self.errors) > LINES_MAX:
-            problems.append(f"{len(self.errors) - LINES_MAX} more were refused: --json lists all")
+        problems = [one.error for one in self.refusals[:LINES_MAX]]
+        if len(self.refusals) > LINES_MAX:
+            problems.append(f"{len(self.refusals) - LINES_MAX} more were refused: --json lists all")
         if len(self.restarts) <= LINES_MAX:
             lines = (*(f"{old} continues as {new}" for old, new in self.restarts.items()), *lines)
         return Report(document, lines, tuple(problems))
 
 
 async def act(
-    session: Session, action: Action, chosen: Filter, rate: int | None, dry_run: bool
+    session: Session,
+    action: BatchAction,
+    chosen: Filter,
+    rate: int | None,
+    dry_run: bool,
+    **options: str | None,
 ) -> Report:
-    """Apply the action to all that match now. Raises CtlError."""
+    """Apply the action to all that match now. `options` are those of `BatchRequest`. Raises
+    CtlError.
+    """
     if chosen == Filter():
         raise UsageError("give ids or a filter; --where true selects all invocations")
-    condition = all_of([chosen.condition(session.times.now_ms), action.needed])
-    selected = "select id, target_service_key as key from sys_invocation"
-    rows = await query(session, f"{selected} where {condition} order by created_at, id")
-    tally = _Tally(action, len(rows))
-    await _note_skipped(session, tally, set(chosen.ids or ()) - {row["id"] for row in rows})
-    if not rows:
-        return tally.report(f"No invocation is left to {action.verb}.")
-    examples = f"id in {literals(row['id'] for row in rows[:EXAMPLES_MAX])}"
-    session.show(COLUMNS.table(await newest(session, examples, EXAMPLES_MAX), session.times))
-    if len(rows) > EXAMPLES_MAX:
-        session.show(f"… and {len(rows) - EXAMPLES_MAX} more")
+    request = BatchRequest(action, chosen.selection(session.times.now_ms), **options)
+    timeout_ms = max(PLAN_TIMEOUT_MS_MIN, session.settings.long_request_timeout_ms)
+    plan = await call_admin_api(
+        session.cluster, f"POST {PLAN_PATH}", request, BatchPlan, timeout_ms
+    )
+    tally = _Tally(action, plan, list(plan.refusals))
+    await _show(session, plan)
+    if not plan.matched:
+        return tally.report(f"No invocation is left to {action}.")
     if dry_run:
-        return tally.report(f"Would {action.verb} {_counted(len(rows))}. Nothing was changed.")
-    session.require(f"{action.verb.capitalize()} {_counted(len(rows))}?")
+        return tally.report(f"Would {action} {counted(len(plan.subjects))}. Nothing was changed.")
+    if plan.subjects:
+        refused = f", and leave {len(plan.refusals)} that are refused" if plan.refusals else ""
+        session.require(f"{action.capitalize()} {counted(len(plan.subjects))}{refused}?")
     try:
-        await _send(session, tally, rows, rate)
+        await _send(session, tally, request, rate)
     except (CtlError, asyncio.CancelledError):
         emit(f"{tally.summary} Run the command again for the rest.\n", to_stderr=True)
         raise
     return tally.report(tally.summary)
 
 
-async def _note_skipped(session: Session, tally: _Tally, ids: set[str]) -> None:
-    """Say why named invocations are left alone. An id that does not exist is an error."""
-    if not ids:
-        return
-    rows = await query(session, f"select id from sys_invocation where id in {literals(ids)}")
-    known = {row["id"] for row in rows}
-    for id in sorted(ids):
-        if id in known:
-            session.show(f"Skipped {id}: it {tally.action.otherwise}, or does not match.")
-        else:
-            tally.errors[id] = f"there is no invocation {id}"
+async def _show(session: Session, plan: BatchPlan) -> None:
+    if examples := tuple(one.id for one in plan.subjects[:EXAMPLES_MAX]):
+        rows = await newest(session, Selection(examples), EXAMPLES_MAX)
+        session.show(COLUMNS.table(rows, session.times))
+    if len(plan.subjects) > EXAMPLES_MAX:
+        session.show(f"… and {len(plan.subjects) - EXAMPLES_MAX} more")
+    for note in plan.notes:
+        session.show(note)
 
 
-async def _send(session: Session, tally: _Tally, rows: list[Row], rate: int | None) -> None:
-    action, bar = tally.action, ProgressBar()
-    size = ACTED_ON_AT_ONCE_MAX
+async def _send(session: Session, tally: _Tally, request: BatchRequest, rate: int | None) -> None:
+    action, subjects, bar = tally.action, tally.plan.subjects, ProgressBar()
+    size = PART_SUBJECTS_MAX
     if rate is not None:
-        size = max(1, min(size, rate // BATCHES_PER_S_MIN))
+        size = max(1, min(size, rate // PARTS_PER_S_MIN))
     next_s = monotonic()
     try:
-        for first in range(0, len(rows), size):
-            bar.draw(bar_line(action.verb.capitalize(), first, len(rows), "invocations"))
+        for first in range(0, len(subjects), size):
+            bar.draw(bar_line(action.capitalize(), first, len(subjects), "invocations"))
             if rate is not None:
                 await asyncio.sleep(next_s - monotonic())
                 next_s = monotonic() + size / rate
-            for result in await _results(session, action, rows[first : first + size]):
-                tally.add(result)
+            some = subjects[first : first + size]
+            part = BatchPart(action, tally.plan.batch, some, request.deployment)
+            sending = asyncio.create_task(_send_part(session, tally, part))
+            try:
+                await asyncio.shield(sending)
+            except asyncio.CancelledError:
+                with suppress(CtlError, TimeoutError):
+                    await asyncio.wait_for(sending, LAST_ANSWER_S_MAX)
+                raise
     finally:
         bar.clear()
 
 
-async def _results(session: Session, action: Action, rows: list[Row]) -> list[ActResult]:
-    prepared = await action.subjects(rows)
-    request = ActRequest(
-        action=action.route or action.verb,
-        invocations=[one for one in prepared if isinstance(one, Subject)],
-        deployment=action.deployment,
+async def _send_part(session: Session, tally: _Tally, part: BatchPart) -> None:
+    lost, timeout_ms = asyncio.Event(), session.settings.long_request_timeout_ms
+    tally.unconfirmed = len(part.subjects)
+    results = await call_admin_api(
+        session.cluster, f"POST {APPLY_PATH}", part, PartResults, timeout_ms, lost.set
     )
-    timeout_ms = session.settings.long_request_timeout_ms
-    answer = await session.cluster.try_each(InvocationsSvc.Act, request, Role.ADMIN, timeout_ms)
-    return [*(one for one in prepared if isinstance(one, ActResult)), *answer.results]
-
-
-def _counted(count: int) -> str:
-    return f"{count} invocation{'' if count == 1 else 's'}"
+    tally.unconfirmed = 0
+    tally.add(results, is_repeated=lost.is_set())

@@ -10,19 +10,15 @@ from typing import Annotated, Any, Final
 import typer
 
 from restate_node.ctl.command import Session, command, part
-from restate_node.ctl.commands.invocations.selection import FAILURE, Filter, Row, filtered, query
+from restate_node.ctl.commands.invocations.selection import Filter, Row, filtered, query
 from restate_node.ctl.output.columns import Column, Columns, Moment
 from restate_node.ctl.output.render import Report, notes
-from restate_node.types.execution.invocations import STOPPED_SQL
+from restate_node.types.data_format import format_of
 from restate_node.types.execution.schedules import unix_ms_of
+from restate_node.types.execution.selections import FAILURE_SQL, Selection, stopped_sql
 
 FAILURE_CHARACTERS_MAX: Final = 1000
 SHOWN_CHARACTERS_MAX: Final = 80
-
-_SELECTED: Final = f"""id, target, scope, created_at, pinned_deployment_id, restarted_from,
-    case when status <> 'completed' then status when completion_result = 'success' then 'succeeded'
-        when {STOPPED_SQL} then 'stopped' else 'failed' end as state,
-    left({FAILURE}, {FAILURE_CHARACTERS_MAX}) as failure"""
 
 
 def _value(column: str) -> Callable[[Row], Any]:
@@ -67,7 +63,7 @@ async def list_invocations(
     JSON:
       {"invocations": [{{columns}}], "has_more"}
     """
-    rows = await newest(session, chosen.condition(session.times.now_ms), limit + 1)
+    rows = await newest(session, chosen.selection(session.times.now_ms), limit + 1)
     rows, has_more = rows[:limit], len(rows) > limit
     table = COLUMNS.table(rows, session.times) if rows else "No invocation matches."
     more = ["More invocations match: raise --limit, or add a filter."] if has_more else []
@@ -75,7 +71,17 @@ async def list_invocations(
     return Report(document, (table, *notes(more)))
 
 
-async def newest(session: Session, condition: str, rows_max: int) -> list[Row]:
+async def newest(session: Session, selection: Selection, rows_max: int) -> list[Row]:
     """Rows for `COLUMNS`."""
-    order = f"order by created_at desc, id limit {rows_max}"
-    return await query(session, f"select {_SELECTED} from sys_invocation where {condition} {order}")
+    nodes = (await session.cluster.nodes_configuration()).all_nodes()
+    known = min(format_of(node.binary_version) for node in nodes)
+    return await query(
+        session,
+        f"""select id, target, scope, created_at, pinned_deployment_id, restarted_from,
+            case when status <> 'completed' then status
+                when completion_result = 'success' then 'succeeded'
+                when {stopped_sql(known)} then 'stopped' else 'failed' end as state,
+            left({FAILURE_SQL}, {FAILURE_CHARACTERS_MAX}) as failure
+        from sys_invocation where {selection.condition(known)}
+        order by created_at desc, id limit {rows_max}""",
+    )

@@ -10,6 +10,7 @@ from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value, has_pieces
 from restate_node.protocol.partition.effects import Operated
 from restate_node.protocol.partition.invocation_table import (
+    MarkedRecord,
     Waiter,
     find_invocation,
     read_invocation,
@@ -27,13 +28,14 @@ from restate_node.protocol.partition.outbox_table import numbers_to, write_messa
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import read_outbox_number
 from restate_node.protocol.partition.timer_table import Timer, read_timer, without_timer
-from restate_node.types.execution.invocations import NOT_FOUND
+from restate_node.types.execution.invocations import NOT_FOUND, partition_key_of_id
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
     AttachTo,
     FireTimer,
+    JoinCall,
     Notify,
     NotifyInPieces,
     Respond,
@@ -48,10 +50,12 @@ def take_signal(machine: Machine, command: Notify) -> None:
     record = read_invocation(machine.rows, command.invocation)
     if record is None or record.stage is Stage.COMPLETED:
         return
-    if machine.codec.notification_id(command.signal) == CANCEL:
-        cancel(machine, command.invocation, record, command.signal)
-    else:
+    if machine.codec.notification_id(command.signal) != CANCEL:
         notify(machine, command.invocation, record, command.signal)
+    elif isinstance(record, MarkedRecord) and record.ignores_cancellation:
+        update(machine, command.invocation, record, ignores_cancellation=False)
+    else:
+        cancel(machine, command.invocation, record, command.signal)
 
 
 def take_signal_in_pieces(machine: Machine, command: NotifyInPieces) -> None:
@@ -90,6 +94,21 @@ def attach_to(machine: Machine, command: AttachTo) -> None:
     if record is not None and record.stage is not Stage.COMPLETED:
         outcome = None
     respond(machine, command.waiter, command.completion, kind, outcome, command.waiter_seed)
+
+
+def join_call(machine: Machine, command: JoinCall) -> None:
+    """Complete the Call of a restarted invocation now, or when the former callee ends."""
+    callee, waiter, seed = command.invocation, command.waiter, command.waiter_seed
+    if partition_key_of_id(callee) not in machine.partition.key_range:
+        machine.send(partition_key_of_id(callee), command)
+        return
+    record = find_invocation(machine.rows, callee)
+    if record is not None and record.stage is not Stage.COMPLETED:
+        joined = Waiter(waiter, command.completion, True, seed)
+        update(machine, callee, record, waiters=(*record.waiters, joined))
+        return
+    outcome = NOT_FOUND if record is None else record.outcome
+    respond(machine, waiter, command.completion, MessageType.CALL_COMPLETION, outcome, seed)
 
 
 def fire_timer(machine: Machine, command: FireTimer) -> None:
@@ -153,5 +172,6 @@ COMMANDS: Final[Commands] = {
     NotifyInPieces: take_signal_in_pieces,
     FireTimer: fire_timer,
     AttachTo: attach_to,
+    JoinCall: join_call,
     TruncateOutbox: truncate_outbox,
 }

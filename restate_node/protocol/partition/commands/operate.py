@@ -9,8 +9,10 @@ from restate_node.protocol.partition.commands.workflow_restart import send_workf
 from restate_node.protocol.partition.effects import Operated, RunAgainNow, StopRun
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
+    MarkedRecord,
     find_invocation,
     read_invocation,
+    write_invocation,
 )
 from restate_node.protocol.partition.journal_events import paused_by_hand
 from restate_node.protocol.partition.journal_table import (
@@ -28,14 +30,21 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.operations import note_operation, note_restart
+from restate_node.protocol.partition.operations import (
+    is_restarted,
+    note_operation,
+    note_restart,
+    restarted_as,
+)
 from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.stops import ended_by, marked, stop_of
 from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,
     Failure,
     RawInvocationId,
     Retention,
+    Stop,
     partition_key_of_id,
 )
 from restate_node.types.execution.journal import (
@@ -47,19 +56,56 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.messages.invocations import Control, ControlStatus
-from restate_node.types.wal import Operate, OperateAs, Pinned, Restart, Terminate
+from restate_node.types.wal import Operate, OperateAs, OperateInBatch, Pinned, Restart, Terminate
 
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
 def operate(machine: Machine, command: Operate) -> None:
     """Execute or refuse the operation, and send the result to the caller."""
+    _execute(machine, command)
+
+
+def operate_in_batch(machine: Machine, command: OperateInBatch) -> None:
+    """The same, unless this batch or another one has done it."""
+    request, invocation = command.request, command.request.invocation
+    record = find_invocation(machine.rows, invocation)
+    if record is not None and (status := _repetition(machine, command, record)) is not None:
+        machine.effects.append(Operated(request.ticket, status, restarted_as(record)))
+        return
+    status = _execute(machine, request)
+    if status in _CHANGED and (record := find_invocation(machine.rows, invocation)) is not None:
+        record = marked(machine.rows, invocation, record).with_(batch=command.batch)
+        is_awaited = record.caller is not None and record.caller.completion is not None
+        if request.control is Control.CANCEL and (is_awaited or record.waiters):
+            record = record.with_(ignores_cancellation=True)
+        machine.put(write_invocation(invocation, record))
+
+
+def _repetition(
+    machine: Machine, command: OperateInBatch, record: InvocationRecord
+) -> ControlStatus | None:
+    """DONE if this batch has changed the invocation, ALREADY if that is not needed, else None."""
+    is_own = isinstance(record, MarkedRecord) and record.batch == command.batch
+    match command.request.control:
+        case Control.RESTART_AS_NEW:
+            is_done = is_restarted(record)  # A workflow may still be on its way to its new key.
+        case Control.CANCEL if record.stage is not Stage.COMPLETED:
+            is_done = stop_of(machine.rows, command.request.invocation, record) is not None
+        case _:
+            is_done = is_own
+    if not is_done:
+        return None
+    return ControlStatus.DONE if is_own else ControlStatus.ALREADY
+
+
+def _execute(machine: Machine, command: Operate) -> ControlStatus:
     record = find_invocation(machine.rows, command.invocation)
     wanted = command.new_invocation if command.control is Control.RESTART_AS_NEW else None
     is_repeated = wanted is not None and read_invocation(machine.rows, wanted) is not None
     status = ControlStatus.NOT_FOUND if record is None else _operate(machine, command, record)
     if isinstance(command, Restart) and status is ControlStatus.ACCEPTED:
-        return  # The partition of the workflow's new key decides.
+        return status  # The partition of the workflow's new key decides.
     new = wanted if status is ControlStatus.DONE else None
     if isinstance(command, OperateAs) and status in _CHANGED and not is_repeated:
         for invocation in filter(None, (command.invocation, new)):
@@ -67,6 +113,7 @@ def operate(machine: Machine, command: Operate) -> None:
         if isinstance(command, Restart) and new is not None:
             note_restart(machine, command, new)
     machine.effects.append(Operated(command.ticket, status, new))
+    return status
 
 
 def terminated(machine: Machine, command: Terminate) -> None:
@@ -88,7 +135,8 @@ def terminate(
         machine.effects.append(StopRun(invocation))
     for callee in _open_calls(machine, invocation):
         machine.send(partition_key_of_id(callee), Terminate(callee))
-    complete(machine, invocation, record, failure)
+    reason = Stop.KILLED if failure is KILLED else Stop.CANCELLED
+    complete(machine, invocation, ended_by(machine, invocation, record, reason), failure)
 
 
 def cancel(
@@ -207,5 +255,6 @@ COMMANDS: Final[Commands] = {
     Operate: operate,
     OperateAs: operate,
     Restart: operate,
+    OperateInBatch: operate_in_batch,
     Terminate: terminated,
 }

@@ -1,37 +1,39 @@
 """Restarts a call that has ended, from its input or from the middle of its journal.
 
-    0 Input  1 Run  2 →Run  3 Call  4 →Id  5 Sleep  6 →Call  7 Run  8 →Run  9 Output
-    └───────────── from=4 ───────────┘           └ kept as well: it answers 3
-    The sleep and everything after it are executed again.
-
-The new invocation does not repeat the kept entries: their calls were made, and their state was
-written. So each of them must have its result, because no result is sent to the new invocation
-later. It also keeps the random seed, because the handler derives from it the ids and values in the
-journal. But its invocation id is new. So entries that depend on the former id, above all
-awakeables, do not match when they are replayed.
+The new invocation does not repeat the entries that it keeps (`kept_journal`): their calls were
+made, and their state was written. It also keeps the random seed, because the handler derives from
+it the ids and values in the journal. But its invocation id is new. So entries that depend on the
+former id, above all awakeables, do not match when they are replayed.
 
 A workflow runs once for each key, so it needs a new key: see `workflow_restart`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
-
+from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.commands.invoke import begin
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_table import JournalRow, journal_of
+from restate_node.protocol.partition.journal_table import JournalRow
+from restate_node.protocol.partition.kept_journal import (
+    completions_in,
+    kept_entries,
+    open_commands,
+    seen_state,
+    state_objection,
+)
+from restate_node.protocol.partition.lifecycle import notify, owner_of
 from restate_node.protocol.partition.machine import Machine
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Invocation,
     Origin,
     RawInvocationId,
     partition_key_of_id,
 )
-from restate_node.types.execution.journal import CompletionId, is_command, is_notification
+from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.messages.invocations import ControlStatus
-from restate_node.types.wal import Operate, Pinned
+from restate_node.types.wal import JoinCall, Operate, Pinned
 
 
 def restart(machine: Machine, command: Operate, record: InvocationRecord) -> ControlStatus:
@@ -44,7 +46,7 @@ def restart(machine: Machine, command: Operate, record: InvocationRecord) -> Con
     kept = kept_journal(machine, command, record)
     if isinstance(kept, ControlStatus):
         return kept
-    begin(machine, call_again(machine, command, record, new), kept, pin_of(command, record))
+    begin_again(machine, call_again(machine, command, record, new), kept, pin_of(command, record))
     return ControlStatus.DONE
 
 
@@ -52,16 +54,37 @@ def kept_journal(
     machine: Machine, command: Operate, record: InvocationRecord
 ) -> list[JournalRow] | ControlStatus:
     """The entries with which the new invocation begins, or why the restart is refused."""
-    length, rest = command.copy_entries, journal_of(machine.rows, command.invocation)
-    beginning = list(islice(rest, max(0, min(length, record.entries)) + 1))
-    if not beginning:
-        return ControlStatus.JOURNAL_MISSING
-    if length and record.pinned is None:
-        return ControlStatus.UNSUPPORTED
-    if length and command.deployment is None:
+    rows, codec, invocation = machine.rows, machine.codec, command.invocation
+    if command.copy_entries and command.deployment is None and record.entries and record.pinned:
         return ControlStatus.NOT_COMPLETED  # It had not ended when the API chose the deployment.
-    kept = _kept(machine, beginning, rest) if len(beginning) > length else None
-    return ControlStatus.PREFIX_OPEN if kept is None else kept
+    kept = kept_entries(rows, codec, invocation, record, command.copy_entries)
+    if isinstance(kept, ControlStatus):
+        return kept
+    if not machine.has(Feature.OPEN_RESTARTS):
+        return ControlStatus.PREFIX_OPEN if open_commands(codec, kept) else kept
+    seen = seen_state(codec, record, kept)
+    return state_objection(rows, owner_of(invocation, record), seen) or kept
+
+
+def begin_again(
+    machine: Machine, call: Invocation, kept: list[JournalRow], pinned: Pinned | None
+) -> None:
+    """Create the new invocation, which waits for the timers, promises and calls that were open."""
+    begin(machine, call, kept, pinned)
+    codec, record = machine.codec, read_invocation(machine.rows, call.id)
+    assert record is not None and call.restarted_from is not None, "a restart has created it"
+    answers = completions_in(codec, kept)
+    for completion, entry in open_commands(codec, kept).items():
+        if isinstance(meaning := codec.meaning(entry), Call):
+            callee = codec.invocation_id(answers[meaning.id_completion])
+            assert callee is not None, "the id of a callee follows its command at once"
+            join = JoinCall(RawInvocationId(callee), call.id, completion, call.random_seed)
+            # By way of the former caller's partition, so that it cannot overtake the call.
+            machine.send(partition_key_of_id(call.restarted_from), join)
+            continue
+        record, ready = perform(machine, call.id, record, entry, None)
+        for answer in ready:
+            record = notify(machine, call.id, record, answer)
 
 
 def _may_restart(
@@ -98,25 +121,3 @@ def pin_of(command: Operate, record: InvocationRecord) -> Pinned | None:
     if command.deployment is None or version is None:
         return None
     return Pinned(command.deployment, version)
-
-
-def _kept(
-    machine: Machine, beginning: list[JournalRow], rest: Iterator[JournalRow]
-) -> list[JournalRow] | None:
-    """The beginning of a journal, and its completions from the rest. None if some are missing."""
-    kept, codec, open_ids = list(beginning), machine.codec, set[int]()
-    for row in kept:
-        if is_command(row.entry.kind):
-            open_ids.update(codec.completions(row.entry))
-        elif isinstance(answered := codec.notification_id(row.entry), CompletionId):
-            open_ids.discard(answered.number)
-    for row in rest:
-        if not open_ids:
-            break
-        if not is_notification(row.entry.kind):
-            continue
-        identity = codec.notification_id(row.entry)
-        if isinstance(identity, CompletionId) and identity.number in open_ids:
-            open_ids.remove(identity.number)
-            kept.append(row)
-    return None if open_ids else kept

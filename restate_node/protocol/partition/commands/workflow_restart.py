@@ -6,7 +6,7 @@
 
 Each entry and each promise travels in a message of its own. So no record grows with the journal,
 and the outbox sends large values along. The last message creates the invocation with its journal,
-state and promises in one transaction. `restart` says which entries are kept.
+state and promises in one transaction. `kept_journal` says which entries are kept.
 """
 
 from __future__ import annotations
@@ -19,9 +19,13 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.carried_table import Part, parts_prefix, read_parts, write_part
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.commands.entries import change_state
-from restate_node.protocol.partition.commands.invoke import begin
 from restate_node.protocol.partition.commands.promises import settle
-from restate_node.protocol.partition.commands.restart import call_again, kept_journal, pin_of
+from restate_node.protocol.partition.commands.restart import (
+    begin_again,
+    call_again,
+    kept_journal,
+    pin_of,
+)
 from restate_node.protocol.partition.effects import Operated
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_table import JournalRow
@@ -98,7 +102,7 @@ def continue_workflow(machine: Machine, message: ContinueWorkflow) -> None:
         if holder is not None:
             forget(machine, call.id, holder)
         journal = _restore(machine, call, read_parts(machine.rows, prefix))
-        begin(machine, call, journal, message.pinned)
+        begin_again(machine, call, journal, message.pinned)
         note_operation(machine, call.id, request.control, request.by)
     machine.clear(prefix)
     answer = WorkflowContinued(request, call.id if is_free else None)

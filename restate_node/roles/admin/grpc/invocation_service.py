@@ -1,5 +1,5 @@
-"""The methods behind `restatectl invocations`: SQL finds invocations, and the batch path of the
-admin API acts on them.
+"""SQL for `restatectl invocations`, and the method by which its release 0.4.0 acts on them. Later
+releases use `roles.admin.rest.batches`.
 """
 
 from __future__ import annotations

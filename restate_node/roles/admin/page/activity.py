@@ -1,7 +1,7 @@
 """What services do now: counts, failures, rates and latencies, computed once for all open pages.
 
 Each query is answered from the index of invocations, and reads a bounded number of rows, besides
-those that were killed or cancelled in the window: these are no failures, and must not hide one. So
+those that were killed, cancelled or restarted in the window, which must not hide a failure. So
 the cost does not grow with the invocations that are retained. A result says where a bound has cut
 it. The node queries only when a page asks, and at most a fifth of the time.
 """
@@ -15,11 +15,18 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.invocation.chains import ChainRow, is_covered
+from restate_node.roles.admin.call_chains import with_callers
+from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.sql.engine import QueryEngine
+from restate_node.roles.admin.sql.errors import QueryFailed
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.runtime.ports import Clock
+from restate_node.types.execution.batches import BatchAction
 from restate_node.types.execution.failure_texts import headline
-from restate_node.types.execution.invocations import STOPPED_SQL
+from restate_node.types.execution.selections import Status, stopped_sql
 from restate_node.types.timestamps import moment_text
 
 Row: TypeAlias = dict[str, Any]
@@ -41,20 +48,24 @@ _COMPLETIONS: Final = """
         case when {stopped} then 'stopped' else completion_result end as result,
         cast(completed_at as bigint) as end_ms,
         cast(coalesce(scheduled_start_at, created_at) as bigint) as start_ms
-    from sys_invocation_status where status = 'completed' and completed_at >= '{since}'
+    from sys_invocation where status = 'completed' and completed_at >= '{since}'
     order by modified_at desc limit {limit}"""
 _FAILURES: Final = """
     select id, status, target_service_name as service, target_handler_name as handler,
         coalesce(pinned_deployment_id, last_attempt_deployment_id) as deployment,
-        left(coalesce(completion_failure, last_failure), 2000) as message
+        left(coalesce(completion_failure, last_failure), 2000) as message, invoked_by_id, invoked_as
     from sys_invocation where {condition} order by modified_at desc limit {limit}"""
 
 
 class Activity:
     """The latest summary of one admin node."""
 
-    def __init__(self, engine: QueryEngine, clock: Clock) -> None:
+    def __init__(
+        self, engine: QueryEngine, controls: InvocationControl, formats: ClusterFormat, clock: Clock
+    ) -> None:
         self._engine = engine
+        self._controls = controls
+        self._formats = formats
         self._clock = clock
         self._lock = asyncio.Lock()
         self._summary: Row | None = None
@@ -77,24 +88,37 @@ class Activity:
         now_ms = self._clock.unix_ms()
         since = moment_text(now_ms - WINDOW_MS)
         counts = await self._rows(_COUNTS)
-        sql = _COMPLETIONS.format(stopped=STOPPED_SQL, since=since, limit=COMPLETIONS_MAX)
+        stopped = stopped_sql(self._formats())
+        sql = _COMPLETIONS.format(stopped=stopped, since=since, limit=COMPLETIONS_MAX)
         completions = await self._rows(sql)
-        failures: list[Row] = []
-        for condition in (
-            "status in ('backing-off', 'paused')",
-            f"status = 'completed' and completion_result = 'failure' and completed_at >= '{since}'"
-            f" and not {STOPPED_SQL}",
-        ):
-            sql = _FAILURES.format(condition=condition, limit=FAILURES_MAX)
-            failures += failure_groups(await self._rows(sql))
+        stuck = await self._failures("status in ('backing-off', 'paused')")
+        failed = await self._failures(
+            f"{Status.FAILED.condition(self._formats())} and completed_at >= '{since}'"
+            " and restarted_as is null"
+        )
+        failures = failure_groups(stuck)
+        failures += failure_groups(await self._unrepaired(failed), len(failed) >= FAILURES_MAX)
         return {"counts": counts, "failures": failures, "traffic": traffic(completions, now_ms)}
+
+    async def _failures(self, condition: str) -> list[Row]:
+        return await self._rows(_FAILURES.format(condition=condition, limit=FAILURES_MAX))
+
+    async def _unrepaired(self, failed: list[Row]) -> list[Row]:
+        """Without the calls whose callers were restarted."""
+        action = BatchAction.RESTART
+        links = msgspec.convert(failed, list[ChainRow])
+        try:
+            known = await with_callers(self._controls, action, links)
+        except Unanswered as unanswered:
+            raise QueryFailed(f"cannot check the invocations: {unanswered}; try again") from None
+        return [row for row in failed if not is_covered(known[row["id"]], action, known, (), None)]
 
     async def _rows(self, sql: str) -> list[Row]:
         async with aclosing(self._engine.query(sql, ResultFormat.JSON)) as chunks:
             return msgspec.json.decode(b"".join([chunk async for chunk in chunks]))["rows"]
 
 
-def failure_groups(rows: list[Row]) -> list[Row]:
+def failure_groups(rows: list[Row], is_cut: bool = False) -> list[Row]:
     """The first row of each kind of failure, with the size of its group; the largest first."""
     groups: defaultdict[tuple[Any, ...], list[Row]] = defaultdict(list)
     for row in rows:
@@ -103,7 +127,7 @@ def failure_groups(rows: list[Row]) -> list[Row]:
         kind = map(row.get, ("status", "service", "handler", "deployment", "message"))
         groups[tuple(kind)].append(row)
     return [
-        group[0] | {"count": len(group), "at_least": len(rows) >= FAILURES_MAX}
+        group[0] | {"count": len(group), "at_least": is_cut or len(rows) >= FAILURES_MAX}
         for group in sorted(groups.values(), key=len, reverse=True)
     ]
 

@@ -52,14 +52,16 @@ from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
 from restate_node.roles.admin.sql.errors import QueryError
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.watch import Watch
 from restate_node.types.access import AccessRole
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.execution.schedule_documents import NewSchedule
+from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 
 _ONLY_READS: Final = re.compile(
-    r"(/v\d)?/(query|internal/services/[^/]+/serdes/.+)"
+    r"(/v\d)?/(query|internal/batches/plan|internal/services/[^/]+/serdes/.+)"
     r"|/ui/api/(cluster|activity|why|next-runs|login|logout)"
 )
 _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
@@ -80,6 +82,7 @@ class PageSources:
     cluster: ClusterSources
     facts: Callable[[], Awaitable[ClusterFacts]]
     activity: Activity
+    defaults: Watch[HandlerDefaults]
     reasons: InvocationReasons
     clock: Clock
     gates: Gates
@@ -165,6 +168,7 @@ class PageApplication:
             "may": [role for role in changes if self._logins.may(request, role)],
             "user": self._logins.user(request),
             "schema_version": metadata.schema.value.version,
+            "default_hook": sources.defaults.value.on_failure,
             "now_ms": sources.clock.unix_ms(),
             "diagnosis": judge(facts),
         }

@@ -6,6 +6,7 @@
     /deployments/check …                             rest.replays
     /services …                                      rest.services
     /invocations …                                   rest.invocations
+    /internal/batches …                              rest.batch_routes
     /schedules …                                     rest.schedules
     /limits/rules /vqueues …                         rest.limits
     /internal/services/…/serdes …                    rest.previews
@@ -37,6 +38,7 @@ from starlette.routing import Match, Route
 from restate_node.access.gate import Gate
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.registry import SchemaRegistry
+from restate_node.roles.admin.rest.batch_routes import BatchRoutes
 from restate_node.roles.admin.rest.cluster import (
     ADMIN_API_VERSION_MAX,
     ADMIN_API_VERSION_MIN,
@@ -89,6 +91,7 @@ class AdminSources:
     """Answers `POST /query`; None: this node serves no queries."""
     schedules: ScheduleControl | None = None
     replays: ReplayRoutes | None = None
+    batches: BatchRoutes | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
 
@@ -157,6 +160,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         *paths_of(deployments),
         *paths_of(services),
         *invocations.paths(),
+        *(sources.batches.paths() if sources.batches else ()),
         *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
         *paths_of(LimitHandlers(sources.flow)),
         *Previews(sources.registry.watch, sources.services).paths(),

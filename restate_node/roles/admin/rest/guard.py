@@ -1,10 +1,12 @@
 """Runs before each handler of the admin port: checks the role of its path, and audits a change.
 
 A request is a change if its method is not GET, and its path needs more than the role read.
+A request that came through the port for nodes has a `Relayed` caller in place of a token.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from starlette.requests import Request
@@ -12,7 +14,7 @@ from starlette.responses import Response
 
 from restate_node.access.audit import Change, address_of, audited
 from restate_node.access.gate import Denied, Gate, Visit
-from restate_node.protocol.access.principals import Denial
+from restate_node.protocol.access.principals import Denial, Principal
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler, answering, json_response
 from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.runtime.asgi import Scope
@@ -20,6 +22,18 @@ from restate_node.types.access import AccessRole
 
 _VISIT: Final = "restate.visit"
 _CHANGE: Final = "restate.change"
+RELAYED: Final = "restate.relayed"
+
+
+@dataclass(frozen=True, slots=True)
+class Relayed:
+    """A caller that the port for nodes has admitted. The scope has it under `RELAYED`."""
+
+    principal: Principal
+    operator: str
+    """Its name in the invocations that it changes."""
+    claims: dict[str, str]
+    """What it says about itself, for the audit trail."""
 
 
 def guarded(path: AdminPath, gate: Gate) -> Handler:
@@ -28,7 +42,7 @@ def guarded(path: AdminPath, gate: Gate) -> Handler:
     is_change = path.method != "GET" and path.role not in (None, AccessRole.READ)
 
     async def answer(request: Request) -> Response:
-        visit = request.scope[_VISIT] = gate.visit(request.scope)
+        visit = request.scope[_VISIT] = _visit(gate, request.scope)
         if path.role is not None and (refusal := _refusal(visit, path.role)) is not None:
             return refusal
         if not (is_change or path.is_audited):
@@ -45,7 +59,7 @@ def guarded(path: AdminPath, gate: Gate) -> Handler:
 
 def closed(gate: Gate, scope: Scope) -> Response | None:
     """The refusal of a request that no path serves. Only readers may learn that there is none."""
-    return _refusal(gate.visit(scope), AccessRole.READ)
+    return _refusal(_visit(gate, scope), AccessRole.READ)
 
 
 def forbidden(gate: Gate, scope: Scope, objection: str) -> Response:
@@ -61,6 +75,8 @@ def visit_of(request: Request) -> Visit:
 
 def operator_of(request: Request) -> str:
     """The name that an invocation keeps of a caller. Without a name, its address must do."""
+    if (relayed := _relayed(request.scope)) is not None:
+        return relayed.operator
     visit = visit_of(request)
     return visit.name or f"{visit.who}@{address_of(request.scope)}"
 
@@ -72,10 +88,25 @@ def audit(request: Request, *targets: str, **details: object) -> None:
     change.details |= {name: value for name, value in details.items() if value}
 
 
+def _relayed(scope: Scope) -> Relayed | None:
+    return scope.get(RELAYED)
+
+
+def _visit(gate: Gate, scope: Scope) -> Visit:
+    relayed = _relayed(scope)
+    return gate.visit(scope) if relayed is None else Visit(gate, scope, relayed.principal, [])
+
+
 def _change(path: AdminPath, request: Request, visit: Visit) -> Change:
     via = "page" if "origin" in request.headers else "admin-api"
     what = path.name or f"{path.method} {path.path}"
-    return Change(visit.who, address_of(request.scope), via, what, [*request.path_params.values()])
+    change = Change(
+        visit.who, address_of(request.scope), via, what, [*request.path_params.values()]
+    )
+    if (relayed := _relayed(request.scope)) is not None:
+        change.via = "restatectl"
+        change.details |= relayed.claims
+    return change
 
 
 def _refusal(visit: Visit, role: AccessRole) -> Response | None:

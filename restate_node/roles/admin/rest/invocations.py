@@ -4,7 +4,7 @@ PATCH  /invocations/{id}/cancel|kill|pause|purge|purge-journal
 PATCH  /invocations/{id}/resume[?deployment=latest|keep|dp_1…]
 PATCH  /invocations/{id}/restart-as-new[?from=3][&key=NEW][&deployment=latest|keep|dp_1…]
 DELETE /invocations/{id}?mode=cancel|kill|purge      the old form: always 202
-POST   /internal/invocations_batch_operations/{action}   many at once
+POST   /internal/invocations_batch_operations/{action}   many ids at once, for Restate's UI
 
 200 done    202 will be done    404 unknown    409 not in that state    410 its input is gone
 422 not possible for such a one    425 not begun yet    503 no leader answered: try again
@@ -112,8 +112,18 @@ _REFUSED: Final = {
     ControlStatus.NOT_BEGUN: (425, "it has not begun yet"),
     ControlStatus.PREFIX_OPEN: (
         400,
-        "its journal is shorter than 'from', or has commands up to there that were never "
-        "completed: use a smaller one",
+        "its journal is shorter than 'from', or has an open command up to there while not all "
+        "nodes are upgraded: restart from an earlier step",
+    ),
+    ControlStatus.STATE_CHANGED: (
+        409,
+        "the state of its object has changed since the steps to keep, so it would write old "
+        "values: restart from before it first uses the state",
+    ),
+    ControlStatus.KEY_BUSY: (
+        409,
+        "another invocation holds its key, and may change the state that the steps to keep have "
+        "seen: try again when the key is free",
     ),
     ControlStatus.PIN_FIXED: (
         409,
@@ -235,22 +245,22 @@ class Invocations:
         self, control: Control, text: str, options: _Options, by: str, *, once: bool = False
     ) -> Controlled:
         """Act on the invocation with this id. Raises RequestRefused."""
-        invocation = _invocation(text)
+        wanted = await self.prepared(control, text, options)
+        done = await self._control(replace(wanted, by=by, once=once))
+        if (refused := refusal_of(control, text, done.status)) is not None:
+            raise refused
+        return done
+
+    async def prepared(self, control: Control, text: str, options: _Options) -> ControlRequest:
+        """The request for the leader, with its deployment. Raises RequestRefused."""
+        invocation = parse_invocation(text)
         match control:
             case Control.RESUME:
-                wanted = await self._resumed(options, invocation)
+                return await self._resumed(options, invocation)
             case Control.RESTART_AS_NEW:
-                wanted = await self._restarted(options, invocation)
+                return await self._restarted(options, invocation)
             case _:
-                wanted = ControlRequest(control, invocation)
-        done = await self._control(replace(wanted, by=by, once=once))
-        if done.status is ControlStatus.NOT_FOUND:
-            raise _unknown(invocation)
-        if done.status in _REFUSED:
-            code, reason = _REFUSED[done.status]
-            verb = control.name.lower().replace("_", " ")
-            raise RequestRefused(code, f"cannot {verb} the invocation '{text}': {reason}")
-        return done
+                return ControlRequest(control, invocation)
 
     async def terminate(self, request: Request) -> Response:
         mode = request.query_params.get("mode", "cancel")
@@ -258,7 +268,7 @@ class Invocations:
         if control is None:
             raise RequestRefused(400, f"mode '{mode[:32]}' is none of cancel, kill, purge")
         audit(request, mode=mode.lower())
-        invocation = _invocation(request.path_params["invocation"])
+        invocation = parse_invocation(request.path_params["invocation"])
         await self._control(ControlRequest(control, invocation, by=operator_of(request)))
         return Response(status_code=202)
 
@@ -282,7 +292,7 @@ class Invocations:
 
     async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
         """The request to restart as new. Raises RequestRefused."""
-        length, key, where = _from(options), _key(options), _where(options, _LATEST)
+        length, key, where = last_entry_of(options), _key(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
         again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length, key=key)
         is_unpinned = standing.deployment is None and (length or where == _KEEP)
@@ -319,6 +329,17 @@ class Invocations:
         return found
 
 
+def refusal_of(control: Control, text: str, status: ControlStatus) -> RequestRefused | None:
+    """The error for the leader's answer about the invocation with this id; None for a success."""
+    if status is ControlStatus.NOT_FOUND:
+        return _unknown(parse_invocation(text))
+    if status not in _REFUSED:
+        return None
+    code, reason = _REFUSED[status]
+    verb = control.name.lower().replace("_", " ")
+    return RequestRefused(code, f"cannot {verb} the invocation '{text}': {reason}")
+
+
 async def _no_action(_: Request) -> Response:
     raise RequestRefused(404, _NO_SUCH_ACTION)
 
@@ -328,7 +349,8 @@ def _new_id(restarted: Controlled) -> str:
     return id_text(restarted.new_invocation)
 
 
-def _invocation(text: str) -> RawInvocationId:
+def parse_invocation(text: str) -> RawInvocationId:
+    """Raises RequestRefused."""
     try:
         return parse_id_text(text)
     except ValueError as error:
@@ -350,7 +372,7 @@ def _where(options: _Options, default: str) -> str:
     return text
 
 
-def _from(options: _Options) -> int:
+def last_entry_of(options: _Options) -> int:
     """The last entry of the journal that is kept; raises RequestRefused."""
     text = options.get("from", "0")
     is_number = text.isascii() and text.isdecimal() and len(text) <= _DIGITS_MAX

@@ -37,7 +37,7 @@ from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import RowHashes
 from restate_node.types.partitions import FIRST_VERSION, Partition, PartitionTable
-from restate_node.types.wal import AttemptProgress, Envelope, Invoke, Operate
+from restate_node.types.wal import AttemptProgress, Envelope, Invoke, Operate, OperateInBatch
 
 Result = TypeVar("Result")
 
@@ -230,7 +230,9 @@ def _names_in(envelope: Envelope) -> list[str]:
             return [invocation.target.service]
         case AttemptProgress(pinned=pinned) if pinned is not None:
             return [pinned.deployment]
-        case Operate(deployment=str(deployment)):
+        case Operate(deployment=str(deployment)) | OperateInBatch(
+            Operate(deployment=str(deployment))
+        ):
             return [deployment]
         case _:
             return []

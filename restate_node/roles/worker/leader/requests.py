@@ -32,6 +32,7 @@ from restate_node.protocol.partition.invocation_table import (
     find_invocation,
     read_invocation,
 )
+from restate_node.protocol.partition.kept_journal import preview
 from restate_node.protocol.partition.queue_table import read_lock
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import StateOwner
@@ -74,6 +75,8 @@ from restate_node.types.messages.invocations import (
     Attached,
     AttachInvocation,
     AttachStatus,
+    Control,
+    ControlInBatch,
     ControlInvocation,
     ControlInvocationAs,
     Controlled,
@@ -81,6 +84,7 @@ from restate_node.types.messages.invocations import (
     NotifyInPieces,
     NotifyInvocation,
     PieceRead,
+    PreviewRestart,
     ReadPiece,
     RestartInvocation,
     SubmitInvocation,
@@ -310,12 +314,19 @@ class LeaderRequests:
             request.copy_entries,
             request.protocol_version,
         )
-        command = wal.Operate(*fields)
-        if isinstance(request, RestartInvocation):
+        if not isinstance(request, ControlInvocationAs):
+            self._take(key, wal.Operate(*fields), committed)
+            return
+        command = wal.OperateAs(*fields, request.by)
+        if isinstance(request, RestartInvocation) and request.control is Control.RESTART_AS_NEW:
             command = wal.Restart(*fields, request.by, request.key)
-        elif isinstance(request, ControlInvocationAs):
-            command = wal.OperateAs(*fields, request.by)
+        if isinstance(request, ControlInBatch):
+            command = wal.OperateInBatch(command, request.batch)
         self._take(key, command, committed)
+
+    def preview_restart(self, request: PreviewRestart, reply: Reply) -> None:
+        """Make the checks of a restart."""
+        reply(preview(self._store, self._context.services.journal, request))
 
     def read_journal(self, request: ReadJournal, reply: Reply) -> None:
         """Read a part of a journal."""
@@ -425,6 +436,8 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     ReadJournal: LeaderRequests.read_journal,
     MoveInvocation: LeaderRequests.move,
     RestartInvocation: LeaderRequests.control,
+    ControlInBatch: LeaderRequests.control,
+    PreviewRestart: LeaderRequests.preview_restart,
     SubmitScheduleChange: LeaderRequests.change_schedule,
     ReadSchedules: LeaderRequests.read_schedules,
 }

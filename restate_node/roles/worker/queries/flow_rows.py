@@ -35,6 +35,7 @@ from restate_node.protocol.partition.invocation_table import (
 from restate_node.protocol.partition.lifecycle import owner_of
 from restate_node.protocol.partition.queue_table import INBOX, read_lock
 from restate_node.protocol.partition.stages import STAGES, Phase, Stage
+from restate_node.protocol.partition.stops import stop_of
 from restate_node.protocol.partition.tables import (
     KIND_BYTES,
     StateOwner,
@@ -52,7 +53,6 @@ from restate_node.roles.worker.queries.invocation_rows import (
 )
 from restate_node.types.execution.invocations import (
     CANCELLED,
-    KILLED,
     Failure,
     RawInvocationId,
     id_text,
@@ -65,11 +65,6 @@ INBOX_SEARCHED_MAX: Final = 32
 
 _LEVELS: Final = ("Scope", "Level1", "Level2")
 _INBOX: Final = (Phase.DELAYED, Phase.LOCKED_OUT, Phase.IN_LINE, Phase.BACKING_OFF)
-_ABORTED: Final = {
-    (KILLED.code, KILLED.message): "killed",
-    (CANCELLED.code, CANCELLED.message): "cancelled",
-    (CANCELLED.code, "cancelled"): "cancelled",  # as the SDKs spell it
-}
 _IN_THE_INVOKER: Final = {
     "backing-off": "its next attempt",
     "ready": "its turn under worker.invoker.concurrent-invocations-limit",
@@ -94,7 +89,7 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
         "canonical_id": canonical_id(invocation, record),
         "entry_kind": "invocation",
         "stage": STAGES[record.stage].queue_text,
-        "status": _entry_status(record),
+        "status": _entry_status(view, invocation, record),
         "has_lock": holder == invocation and record.has_begun,
         "created_at": record.created_at_ms,
         "transitioned_at": record.modified_at_ms,
@@ -118,14 +113,15 @@ def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord
     return waits_for(view.store, invocation, record)
 
 
-def _entry_status(record: InvocationRecord) -> str:
+def _entry_status(view: View, invocation: RawInvocationId, record: InvocationRecord) -> str:
     match record.stage:
         case Stage.SCHEDULED:
             return "scheduled"
         case Stage.INBOXED:
             return "new"
         case Stage.COMPLETED if isinstance(failure := record.outcome, Failure):
-            return _ABORTED.get((failure.code, failure.message.lower()), "failed")
+            stop = stop_of(view.store, invocation, record)
+            return "failed" if stop is None or failure.code != CANCELLED.code else stop.name.lower()
         case Stage.COMPLETED:
             return "succeeded"
         case _:

@@ -32,6 +32,7 @@ from restate_node.protocol.partition.journal_events import (
 from restate_node.protocol.partition.lifecycle import arrivals
 from restate_node.protocol.partition.operations import NOTED, operations_of, restarted_as
 from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.protocol.partition.stops import stop_of
 from restate_node.protocol.partition.tables import KIND_BYTES
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.invoker import Invoker
@@ -40,6 +41,7 @@ from restate_node.roles.worker.queries.failure_columns import columns_of, column
 from restate_node.types import introspection as sql
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import (
+    Caller,
     Failure,
     Origin,
     RawInvocationId,
@@ -96,6 +98,8 @@ def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Val
         values |= _attempts(view, run)
     if "status" in wanted:
         values["status"] = status_of(record, run)
+    if "stop_reason" in wanted and (stop := stop_of(view.store, invocation, record)) is not None:
+        values["stop_reason"] = stop.name.lower()
     return values
 
 
@@ -177,6 +181,13 @@ def _invoked_by(_: RawInvocationId, record: InvocationRecord) -> str:
             return "ingress"
 
 
+def _invoked_as(caller: Caller) -> str:
+    """The event for a hook comes from no command, so it lacks the seed that each send has."""
+    if caller.completion is not None:
+        return "call"
+    return "event" if caller.waiter_seed is None else "send"
+
+
 def _restarted_from(_: RawInvocationId, record: InvocationRecord) -> str | None:
     former = record.restarted_from if record.origin is Origin.RESTART_AS_NEW else None
     return None if former is None else id_text(former)
@@ -240,6 +251,7 @@ _STORED: Final[Mapping[str, _Column]] = {
     "invoked_by_service_name": _of_caller(lambda caller: caller.target.service),
     "invoked_by_id": _of_caller(lambda caller: id_text(caller.invocation)),
     "invoked_by_target": _of_caller(lambda caller: str(caller.target)),
+    "invoked_as": _of_caller(_invoked_as),
     "restarted_from": _restarted_from,
     "restarted_as": _restarted_as,
     "pinned_deployment_id": lambda _, r: None if r.pinned is None else r.pinned.deployment,

@@ -1,27 +1,27 @@
 // Cancel, kill, pause, resume, restart and purge, each with a preview of what it will do.
 
 import { go, search, toInvocation } from "./address.js";
-import { all, query, request, sql } from "./api.js";
+import { query, request, sql, Unreachable } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count, number } from "./format.js";
 import { deploymentOf, may, serviceNamed } from "./session.js";
 import { invocationLink, readReasons, statusBadge } from "./status.js";
-import { button, checkbox, input, notice, select, snippet, toast } from "./widgets.js";
+import { button, checkbox, input, muted, notice, select, snippet, toast } from "./widgets.js";
 
 const REACHED_MAX = 100;
-const BATCH_IDS = 100;
-const SELECTED_ROWS = 100_000; // Of one query: the page accepts answers of a limited size.
+const PART_SUBJECTS = 100;
+const EXAMPLES_MAX = 3;
+const PLAN_TIMEOUT_MS = 600_000; // The node asks a leader about each restart.
 const ACTIVE = ["ready", "running", "backing-off", "suspended"];
 export const UNFINISHED = [...ACTIVE, "paused", "pending", "scheduled"];
 
+// `batch` is the action of the node, its word in the summary, and the status that it selects.
 const RESTART = {
   verb: "Restart",
   path: "restart-as-new",
   statuses: ["completed"],
-  // A restart leaves a note on both invocations, so a new one has been restarted if it has two.
-  needed: sql`not coalesce(last_operation = 'restart-as-new' and (restarted_from is null
-    or operations_json like '%"restart-as-new"%"restart-as-new"%'), false)`,
+  batch: ["restart", "Restarted"],
   done: "This is the new invocation.",
   effect: "A new invocation starts with the same input, on the newest deployment.",
 };
@@ -30,6 +30,7 @@ const ACTIONS = [
     verb: "Resume",
     path: "resume",
     statuses: ["paused"],
+    batch: ["resume", "Resumed"],
     done: "Resumed.",
     effect: "The handler continues where it stopped. Completed steps do not run again.",
   },
@@ -37,6 +38,7 @@ const ACTIONS = [
     verb: "Retry now",
     path: "resume",
     statuses: ["backing-off"],
+    batch: ["resume", "Resumed", "retrying"],
     done: "The next attempt has started.",
     effect: "The next attempt starts at once. Completed steps do not run again.",
   },
@@ -44,6 +46,7 @@ const ACTIONS = [
     verb: "Pause",
     path: "pause",
     statuses: ACTIVE,
+    batch: ["pause", "Paused"],
     done: "Paused.",
     effect: "No attempt runs until you resume. A key stays locked, and callers keep waiting.",
   },
@@ -51,7 +54,7 @@ const ACTIONS = [
     verb: "Cancel",
     path: "cancel",
     statuses: UNFINISHED,
-    needed: sql`coalesce(last_operation, '') <> 'cancel'`,
+    batch: ["cancel", "Cancelled"],
     reachesCalls: true,
     done: "Cancellation sent. The status changes when the handler has ended.",
     effect: "The handler gets an error and can undo its work. If it has not begun, it never will.",
@@ -60,6 +63,7 @@ const ACTIONS = [
     verb: "Kill",
     path: "kill",
     statuses: UNFINISHED,
+    batch: ["kill", "Killed"],
     reachesCalls: true,
     isDangerous: true,
     done: "Killed.",
@@ -70,6 +74,7 @@ const ACTIONS = [
     verb: "Purge",
     path: "purge",
     statuses: ["completed"],
+    batch: ["purge", "Purged"],
     isDangerous: true,
     done: "Purged.",
     effect: "Result and journal are deleted. The same idempotency or workflow key can run again.",
@@ -126,14 +131,27 @@ export const actionButtons = (invocation) =>
       }),
   );
 
-export const restartButton = (invocation, step) =>
-  step.number > 0 &&
-  isPossible(RESTART, invocation) &&
-  button("Restart from this step…", () => confirm(RESTART, invocation, step), {
-    class: "small",
+/** The node's checks of a restart from this step: {notes}, or {refusal}. Null if none is offered. */
+export async function previewRestart(invocation, step) {
+  if (!(step.number > 0 && isPossible(RESTART, invocation))) return null;
+  const path = `internal/invocations/${invocation.id}/restart-preview`;
+  return request("GET", path + search({ from: step.index - 1 })).catch((error) => {
+    if (error instanceof Unreachable) throw error;
+    return { refusal: error.message };
   });
+}
 
-function confirm(action, invocation, step) {
+export function restartButton(invocation, step, preview) {
+  if (!preview) return null;
+  if (preview.refusal) return muted(`No restart from this step: ${reasonIn(preview.refusal)}.`);
+  const open = () => confirm(RESTART, invocation, step, preview.notes);
+  return button("Restart from this step…", open, { class: "small" });
+}
+
+const reasonIn = (refusal) => refusal.replace(/^cannot .*?': /, "");
+const warnings = (notes) => notes.map((note) => notice("warn", note));
+
+function confirm(action, invocation, step, notes = []) {
   const pinned = invocation.pinned_deployment_id;
   const next = pinned ?? serviceNamed(invocation.target_service_name)?.deployment_id;
   const resumes = action.path === "resume";
@@ -151,6 +169,7 @@ function confirm(action, invocation, step) {
     },
     render: ({ calls, latest }) => [
       effectOf(action, step),
+      warnings(notes),
       needsKey && keyChoice(parameters),
       calls && reach(calls),
       latest
@@ -212,77 +231,121 @@ function reach(calls) {
   ];
 }
 
-/** Buttons for all invocations that match `condition`; `rows` are those that the user sees. */
-export const bulkButtons = (rows, condition) =>
+/** Buttons for all invocations in `selection`; `rows` are those that the user sees. */
+export const bulkButtons = (rows, selection, condition) =>
   ACTIONS.map(
     (action) =>
       may("operate") &&
       rows.some(({ status }) => action.statuses.includes(status)) &&
-      button(`${action.verb}…`, () => confirmBulk(action, condition), { class: "small" }),
+      button(`${action.verb}…`, () => confirmBulk(action, selection, condition), {
+        class: "small",
+      }),
   );
 
-/** The ids that match now, and the newest rows as examples. */
-async function selection(where) {
-  const ids = [];
-  for (let rows = null; !rows || rows.length === SELECTED_ROWS; ) {
-    rows = await query(sql`select id from sys_invocation
-      where ${where} and id > ${ids.at(-1) ?? ""} order by id limit ${SELECTED_ROWS}`);
-    for (const { id } of rows) ids.push(id);
+/** What the node will do, with the first subjects as examples. `restatectl` gets the same plan. */
+async function readPlan({ batch: [action, , status] }, selection, options) {
+  const body = { action, selection: { ...selection, ...(status && { status }) }, ...options };
+  const signal = AbortSignal.timeout(PLAN_TIMEOUT_MS);
+  const plan = await request("POST", "internal/batches/plan", body, { signal });
+  const ids = plan.subjects.slice(0, EXAMPLES_MAX).map(({ id }) => id);
+  const examples = ids.length
+    ? await query(sql`select id, target, status, completion_result, stop_reason,
+      left(completion_failure, 20) as completion_failure from sys_invocation where id in ${ids}`)
+    : [];
+  return { ...plan, examples };
+}
+
+const refusalText = (refusals) =>
+  `${number(refusals.length)} refused, such as: ${refusals[0].error}`;
+
+function confirmBulk(action, selection, condition) {
+  const [name, done] = action.batch;
+  const form = {};
+  const optionsOf = () => ({ key: form.key, deployment: form.moves ? "latest" : undefined });
+  const tally = { sent: 0, done: 0, changed: 0, refusals: [], isRepeated: false };
+  let plan, planned;
+
+  async function readNewPlan() {
+    const options = optionsOf();
+    plan = await readPlan(action, selection, options);
+    planned = JSON.stringify(options);
   }
-  const examples = await query(sql`select id, target, status, completion_result,
-    left(completion_failure, 20) as completion_failure from sys_invocation
-    where ${where} order by created_at desc limit 3`);
-  return { ids, examples };
-}
 
-/** Returns the refusals. With `once`, the node restarts no invocation twice. */
-async function performOnMany(action, ids, moves) {
-  const post = (path, more) =>
-    request("POST", `internal/invocations_batch_operations/${path}`, {
-      invocation_ids: ids,
-      ...more,
-    });
-  if (moves && !action.statuses.includes("paused")) await post("pause");
-  return (await post(action.path, { once: true, deployment: moves ? "latest" : null })).failed;
-}
+  async function preview() {
+    await readNewPlan();
+    if (!plan.has_workflows) return;
+    form.key = "{key}-2";
+    await readNewPlan();
+  }
 
-function confirmBulk(action, condition) {
-  const where = all(condition, sql`status in ${action.statuses}`, action.needed);
-  const [form, refusals] = [{}, []];
-  let sent = 0; // A second click continues here.
+  /** The user has confirmed the former plan, so one with other numbers is only shown. */
+  async function followChanges() {
+    const before = plan;
+    await readNewPlan();
+    if (plan.subjects.length !== before.subjects.length)
+      throw new Error("The numbers have changed. Check them, and confirm again.");
+  }
+
+  /** After an error, a second click sends the same part again. */
+  async function sendPart() {
+    const subjects = plan.subjects.slice(tally.sent, tally.sent + PART_SUBJECTS);
+    const part = { action: name, batch: plan.batch, subjects, deployment: optionsOf().deployment };
+    const { isRepeated } = tally;
+    tally.isRepeated = true;
+    const results = await request("POST", "internal/batches/apply", part);
+    tally.isRepeated = false;
+    tally.sent += subjects.length;
+    tally.done += results.done;
+    tally.changed += results.changed;
+    tally[isRepeated ? "done" : "changed"] += results.gone;
+    tally.refusals.push(...results.refusals);
+  }
+
+  const isChanged = () => !tally.sent && planned !== JSON.stringify(optionsOf());
+  const summary = () =>
+    `${done} ${number(tally.done)} of ${count(plan.matched, "invocation")}.` +
+    (tally.changed ? ` ${number(tally.changed)} had changed meanwhile.` : "");
+
   openDialog({
     title: `${action.verb}: all that match`,
     verb: `${action.verb.split(" ")[0]} all`,
     isDangerous: action.isDangerous,
-    preview: () => selection(where),
-    render: ({ ids, examples }) => [
+    preview,
+    canAct: () => isChanged() || tally.sent < plan.subjects.length,
+    render: () => [
       snippet(String(condition)),
-      h(
-        "p",
-        "This changes ",
-        h("strong", count(ids.length, "invocation")),
-        action.reachesCalls && " and the calls that they wait for",
-        ". ",
-        action.needed && "It skips those that had this action before. ",
-        ids.length > 0 && "For example:",
-      ),
-      listOf(examples),
-      effectOf(action),
+      planText(action, selection, plan),
+      "key" in form && !tally.sent && [keyChoice(form), h("p", "{key} is the former key of each.")],
       action.path === "resume" && checkbox("Move them to the newest deployment", form, "moves"),
       form.moves && mismatchNotice(),
-      sent > 0 && h("p", `${number(sent)} of ${number(ids.length)} sent. Close stops the rest.`),
+      tally.sent > 0 && h("p", summary(), " Close stops the rest."),
     ],
-    async act({ ids }) {
+    async act() {
       const shown = document.querySelector("dialog");
-      while (sent < ids.length && shown.open) {
-        const batch = ids.slice(sent, sent + BATCH_IDS);
-        refusals.push(...(await performOnMany(action, batch, form.moves)));
-        sent += batch.length;
+      if (isChanged()) await followChanges();
+      while (tally.sent < plan.subjects.length && shown.open) {
+        await sendPart();
         redraw();
       }
-      if (refusals.length)
-        throw new Error(`${number(refusals.length)} refused, such as: ${refusals[0].error}`);
-      toast(`${action.verb}: sent to ${count(sent, "invocation")}.`);
+      if (tally.refusals.length) throw new Error(refusalText(tally.refusals));
+      toast(summary());
     },
   });
 }
+
+const planText = (action, selection, { subjects, examples, notes, refusals }) => [
+  action === RESTART &&
+    !selection.status &&
+    h("p", "Only failed invocations are restarted, once each. Choose a status for others."),
+  h(
+    "p",
+    "This changes ",
+    h("strong", count(subjects.length, "invocation")),
+    action.reachesCalls && " and the calls that they wait for",
+    subjects.length > examples.length ? ", such as:" : subjects.length ? ":" : ".",
+  ),
+  listOf(examples),
+  notes.map((note) => h("p", note)),
+  refusals.length > 0 && notice("warn", refusalText(refusals)),
+  effectOf(action),
+];

@@ -8,9 +8,9 @@ import { button, failure, loading, task } from "./widgets.js";
 let shown = null;
 let opened = 0;
 
-/** `preview` loads what `render` shows. The button `verb` passes the same to `act`. */
-export function openDialog({ title, verb, isDangerous, preview, render, act }) {
-  const own = { key: ++opened, title, verb, isDangerous, render };
+/** `preview` loads what `render` shows. The button `verb` passes the same to `act`, if `canAct`. */
+export function openDialog({ title, verb, isDangerous, preview, render, act, canAct }) {
+  const own = { key: ++opened, title, verb, isDangerous, render, canAct };
   own.previewing = task(async () => (own.data = await preview()));
   own.acting = task(async () => {
     await act(own.data).finally(refresh);
@@ -25,7 +25,7 @@ export const closeDialog = () => document.querySelector("dialog")?.close();
 
 export function dialog() {
   if (!shown) return null;
-  const { key, title, verb, isDangerous, render, data, previewing, acting } = shown;
+  const { key, title, verb, isDangerous, render, canAct, data, previewing, acting } = shown;
   const isReady = !previewing.isRunning && !previewing.error;
   const onclose = () => shown?.key === key && (shown = null);
   return h(
@@ -47,7 +47,7 @@ export function dialog() {
         verb &&
           h(
             isDangerous ? "button.danger" : "button.primary",
-            { disabled: !isReady || acting.isRunning },
+            { disabled: !isReady || acting.isRunning || canAct?.(data) === false },
             verb,
           ),
       ),

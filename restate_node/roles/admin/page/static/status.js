@@ -1,7 +1,7 @@
 // The status of an invocation as a word, and the node's reason for it as a sentence.
 
 import { search, to, toInvocation } from "./address.js";
-import { request } from "./api.js";
+import { request, sql } from "./api.js";
 import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
 import { badge, link, moment, notice } from "./widgets.js";
@@ -20,19 +20,18 @@ const STATUSES = {
   cancelled: ["quiet", "Cancelled"],
 };
 
-/** How killed and cancelled invocations end, as in `activity.py`. They are no failures. */
-export const STOPPED = ["killed", "canceled", "cancelled", "Canceled", "Cancelled"].map(
-  (message) => `[409] ${message}`,
-);
+/** Killed, or cancelled and ended with 409, as in `selections.py`. That is no failure. */
+export const STOPPED = sql`(stop_reason is not null and left(completion_failure, 5) = '[409]')`;
+const isStopped = (row) => row.stop_reason && row.completion_failure?.startsWith("[409]");
 
-function stateOf({ completion_failure: failure, completion_result: result, status }) {
-  if (STOPPED.includes(failure)) return failure === STOPPED[0] ? "killed" : "cancelled";
-  return { success: "succeeded", failure: "failed" }[result] ?? status;
-}
+const stateOf = (row) =>
+  isStopped(row)
+    ? row.stop_reason
+    : ({ success: "succeeded", failure: "failed" }[row.completion_result] ?? row.status);
 
 /** The failure of an invocation, or of its last attempt. */
-export const failureOf = ({ completion_failure, last_failure }) =>
-  STOPPED.includes(completion_failure) ? undefined : (completion_failure ?? last_failure);
+export const failureOf = (row) =>
+  isStopped(row) ? undefined : (row.completion_failure ?? row.last_failure);
 
 export const failureLine = (invocation) =>
   failureOf(invocation) && h("code.line", firstLine(failureOf(invocation)));

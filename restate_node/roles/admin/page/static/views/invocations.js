@@ -28,7 +28,7 @@ const PAGE_ROWS = 50;
 const ROWS_MAX = 1000;
 const HELD_MAX = 100;
 const COLUMNS = sql`id, target, status, scope, limit_key, created_at, completed_at,
-  completion_result, left(completion_failure, 300) as completion_failure,
+  completion_result, left(completion_failure, 300) as completion_failure, stop_reason,
   left(last_failure, 600) as last_failure`;
 
 /** The values of the filter `status`. Any other value is taken as a status of the SQL table. */
@@ -73,8 +73,8 @@ const conditionOf = ({ status, service, handler, key, scope, deployment, queue, 
     status && sql`status in ${GROUPS[status] ?? [status]}`,
     status === "succeeded" && sql`completion_result = 'success'`,
     ["failed", "stopped"].includes(status) && sql`completion_result = 'failure'`,
-    status === "failed" && sql`completion_failure not in ${STOPPED}`,
-    status === "stopped" && sql`completion_failure in ${STOPPED}`,
+    status === "failed" && sql`not ${STOPPED}`,
+    status === "stopped" && STOPPED,
     times.created && timeCondition(times),
     queue && sql`vqueue_id = ${queue}`,
     service && sql`target_service_name = ${service}`,
@@ -86,6 +86,13 @@ const conditionOf = ({ status, service, handler, key, scope, deployment, queue, 
       sql`strpos(lower(concat_ws(' ', id, target, scope, idempotency_key,
       last_failure, completion_failure)), lower(${text})) > 0`,
   );
+
+/** The filter for a batch. The node applies its defaults unless a kind of ending is chosen. */
+function selectionOf({ status, service, handler, deployment, ...others }) {
+  const isEnding = GROUPS[status]?.includes("completed");
+  const where = [String(conditionOf({ ...others, status: !isEnding && status }))];
+  return { service, handler, deployment, status: isEnding ? status : undefined, where };
+}
 
 export function invocationsView(parameters) {
   const form = { ...parameters };
@@ -118,6 +125,7 @@ export function invocationsView(parameters) {
       rows,
       holds,
       condition: conditionOf(asked.filter),
+      selection: selectionOf(asked.filter),
       counts: await readCounts(asked.filter),
     };
   }
@@ -183,7 +191,7 @@ export function invocationsView(parameters) {
     );
   }
 
-  function list({ asked, rows, holds, condition }) {
+  function list({ asked, rows, holds, condition, selection }) {
     const isFiltered = Object.keys(asked.filter).length > 0;
     if (!rows.length) {
       return h(
@@ -205,7 +213,7 @@ export function invocationsView(parameters) {
       note,
       isFiltered &&
         may("operate") &&
-        h(".toolbar.actions.muted", "All that match:", bulkButtons(rows, condition)),
+        h(".toolbar.actions.muted", "All that match:", bulkButtons(rows, selection, condition)),
       h(
         "div",
         { onpointermove: () => (isPointing = true), onpointerleave: () => (isPointing = false) },

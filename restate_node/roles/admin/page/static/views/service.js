@@ -2,10 +2,12 @@
 
 import { to, toService } from "../address.js";
 import { h } from "../dom.js";
-import { deploymentOf, serviceNamed } from "../session.js";
+import { deploymentOf, serviceNamed, session } from "../session.js";
 import { card, empty, facts, heading, link, tag } from "../widgets.js";
 import { callForm } from "./call_form.js";
 import { kindOf } from "./services.js";
+
+const ON_FAILURE = "on-failure";
 
 export function serviceView(name, parameters) {
   let form = null;
@@ -51,6 +53,15 @@ export function serviceView(name, parameters) {
   return { title: name, render, load: () => form?.load(), hasDraft: () => form?.hasDraft() };
 }
 
+/** The hook of the service, and those of handlers that name their own. */
+function hooks({ metadata, handlers }) {
+  const own = handlers.filter((handler) => handler.metadata?.[ON_FAILURE] !== undefined);
+  return [
+    (metadata?.[ON_FAILURE] ?? session.cluster.default_hook) || "None",
+    own.map((one) => h("div", `${one.name}: ${one.metadata[ON_FAILURE] || "none"}`)),
+  ];
+}
+
 function options(service) {
   const { initial_interval, max_interval, max_attempts, on_max_attempts } = service.retry_policy;
   return facts({
@@ -58,6 +69,7 @@ function options(service) {
     Access: service.public ? "Public" : "Only other services",
     "Retry interval": `${initial_interval} to ${max_interval}`,
     Attempts: max_attempts ? `${max_attempts}, then ${on_max_attempts.toLowerCase()}` : "Unlimited",
+    "Hook for failures": hooks(service),
     "Journal retention": service.journal_retention,
     "Idempotency retention": service.idempotency_retention,
     "Workflow retention": service.workflow_completion_retention,

@@ -1,0 +1,62 @@
+"""Calls routes of the admin API, through the one gRPC method that carries them all."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import msgspec
+
+from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.errors import CallFailed, CtlError
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.nodes import Role
+from restate_node.wire.pb.methods import OperatorSvc
+from restate_node.wire.pb.operator_pb2 import AdminApiRequest
+
+Document = TypeVar("Document")
+
+_TOO_OLD: Final = (
+    "this command needs nodes of 0.5.0 or newer: upgrade them, or use their restatectl"
+)
+
+
+class _Error(msgspec.Struct):
+    message: str
+
+
+async def call_admin_api(
+    cluster: Cluster,
+    route: str,
+    body: object,
+    shape: type[Document],
+    timeout_ms: int,
+    on_lost: Callable[[], None] = lambda: None,
+) -> Document:
+    """The answer of any admin node to a request such as `POST /query`. The request MUST be safe to
+    repeat: `on_lost` is called for each node that may have acted without answering. Raises
+    CtlError.
+    """
+
+    def is_final(failure: CallFailed) -> bool:
+        if failure.unreachable and not failure.refused:
+            on_lost()
+        return not failure.unreachable and failure.status != "UNIMPLEMENTED"
+
+    method, path = route.split()
+    request = AdminApiRequest(method=method, path=path, json=msgspec.json.encode(body))
+    try:
+        pieces = await cluster.collect_from_any(
+            OperatorSvc.CallAdminApi, request, Role.ADMIN, timeout_ms, is_final
+        )
+    except CallsFailed as failed:
+        if failed.is_unknown_method:
+            raise CtlError(_TOO_OLD) from None
+        raise
+    status, answer = pieces[0].status if pieces else 0, b"".join(one.piece for one in pieces)
+    try:
+        if status in range(200, 300):
+            return msgspec.json.decode(answer, type=shape)
+        raise CtlError(msgspec.json.decode(answer, type=_Error).message)
+    except UNDECODABLE:
+        raise CtlError(f"{route} got an unreadable answer with the status {status}") from None

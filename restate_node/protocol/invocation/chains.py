@@ -1,0 +1,96 @@
+"""Decides which invocations of a chain of calls a batch acts on: the outermost one that matches.
+
+    Trip/plan ──calls──▶ Hotel/book ──calls──▶ Bank/pay
+    cancel, kill    reach the open calls below, but not what was only sent
+    restart         makes the calls and the sends below again
+
+A second cancellation would interrupt a callee while it undoes its work, and a second restart would
+do its work twice. So a batch also leaves alone what an earlier action covers, unless the operator
+names it by its id. That makes it safe to run a batch again.
+
+A chain ends at a caller that is no longer retained. Driven by `roles.admin.rest.batches`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from restate_node.types.execution.batches import BatchAction
+
+DEPTH_MAX: Final = 64
+"""A handler that sends to itself makes a chain of any length."""
+_REACHED: Final[Mapping[BatchAction, tuple[str, ...]]] = {
+    BatchAction.CANCEL: ("call",),
+    BatchAction.KILL: ("call",),
+    BatchAction.RESTART: ("call", "send"),
+}
+
+
+class ChainRow(msgspec.Struct, frozen=True, gc=False):
+    """The columns of `sys_invocation` that a batch needs."""
+
+    id: str
+    status: str
+    invoked_by_id: str | None = None
+    invoked_as: str | None = None
+    stop_reason: str | None = None
+    restarted_as: str | None = None
+    pinned_deployment_id: str | None = None
+    completion_failure: str | None = None
+    """At least its code."""
+
+    def caller(self, action: BatchAction) -> str | None:
+        """The invocation from which the action reaches this one."""
+        return self.invoked_by_id if self.invoked_as in _REACHED.get(action, ()) else None
+
+
+def callers(
+    row: ChainRow, action: BatchAction, known: Mapping[str, ChainRow]
+) -> Iterator[ChainRow]:
+    """The invocations above this one, the nearest first."""
+    seen = {row.id}  # A purged id may be used again, even further down.
+    while len(seen) <= DEPTH_MAX and (above := known.get(row.caller(action) or "")):
+        if above.id in seen:
+            return
+        seen.add(above.id)
+        yield (row := above)
+
+
+def is_covered(
+    row: ChainRow,
+    action: BatchAction,
+    known: Mapping[str, ChainRow],
+    matching: Container[str],
+    named: Container[str] | None,
+) -> bool:
+    """Whether the action on a caller takes care of this invocation. `named` are the ids that the
+    operator has given, if any.
+    """
+    for above in callers(row, action, known):
+        if action is not BatchAction.RESTART and above.status == "completed":
+            return False
+        had_action = _had(above, action) and (named is None or above.id in named)
+        if had_action or above.id in matching:
+            return True
+    return False
+
+
+def _had(row: ChainRow, action: BatchAction) -> bool:
+    if action is BatchAction.RESTART:
+        return row.restarted_as is not None
+    return action is BatchAction.CANCEL and row.stop_reason is not None
+
+
+def held_back(callees: Iterable[ChainRow], known: Mapping[str, ChainRow]) -> Iterator[str]:
+    """The callers whose restart would repeat a callee that was restarted by itself, or revive one
+    whose stop has made them fail.
+    """
+    for callee in callees:
+        for above in callers(callee, BatchAction.RESTART, known):
+            has_conflict = (above.completion_failure or "").startswith("[409]")
+            if callee.restarted_as is None and not (callee.stop_reason and has_conflict):
+                break
+            yield above.id

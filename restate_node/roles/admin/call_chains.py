@@ -1,0 +1,64 @@
+"""Reads the callers of invocations from their leaders, level by level.
+
+Drives `protocol.invocation.chains`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Final, TypeVar
+
+from restate_node.protocol.invocation.chains import DEPTH_MAX, ChainRow
+from restate_node.roles.admin.invocation_control import InvocationControl
+from restate_node.types.execution.batches import BatchAction
+from restate_node.types.execution.invocations import parse_id_text
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+CHAIN_COLUMNS: Final = ChainRow.__struct_fields__
+IN_FLIGHT_MAX: Final = 32
+ITEMS_IN_TURN_MAX: Final = 500
+
+
+async def with_callers(
+    controls: InvocationControl, action: BatchAction, rows: Sequence[ChainRow]
+) -> dict[str, ChainRow]:
+    """These rows and those of the retained invocations above them, by id. Raises Unanswered."""
+
+    async def read(id: str) -> ChainRow | None:
+        found = await controls.columns_of(parse_id_text(id), CHAIN_COLUMNS)
+        if found is None:
+            return None
+        failure = found.pop("completion_failure")
+        return ChainRow(**found, completion_failure=failure and failure[: len("[409]")])
+
+    known = {row.id: row for row in rows}
+    for _ in range(DEPTH_MAX):
+        above = dict.fromkeys(row.caller(action) for row in rows)
+        wanted = [id for id in above if id is not None and id not in known]
+        rows = [row for row in await for_each(wanted, read) if row is not None]
+        if not rows:
+            break
+        known |= {row.id: row for row in rows}
+    return known
+
+
+async def for_each(
+    items: Sequence[Item], work: Callable[[Item], Awaitable[Result]]
+) -> list[Result]:
+    """The results in the order of the items, a few at a time. The first error ends all."""
+    results: list[Result] = []
+    for first in range(0, len(items), IN_FLIGHT_MAX):
+        some = map(work, items[first : first + IN_FLIGHT_MAX])
+        for result in await asyncio.gather(*some, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            results.append(result)
+    return results
+
+
+def portions(items: list[Item]) -> Iterator[list[Item]]:
+    """As many items at a time as one turn of the loop may take."""
+    return (items[at : at + ITEMS_IN_TURN_MAX] for at in range(0, len(items), ITEMS_IN_TURN_MAX))

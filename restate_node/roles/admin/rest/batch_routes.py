@@ -1,0 +1,88 @@
+"""The routes of `rest.batches`, and its selection by SQL.
+
+POST /internal/batches/plan
+POST /internal/batches/apply
+GET  /internal/invocations/{id}/restart-preview?from=3
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import aclosing
+from typing import Final
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
+
+from restate_node.protocol.invocation.chains import ChainRow
+from restate_node.roles.admin.call_chains import CHAIN_COLUMNS, portions
+from restate_node.roles.admin.rest.batches import Batches
+from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
+from restate_node.roles.admin.rest.guard import audit, operator_of
+from restate_node.roles.admin.rest.invocations import last_entry_of
+from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.sql.engine import QueryEngine
+from restate_node.roles.admin.sql.errors import QueryError, QueryRefused
+from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.types.access import AccessRole
+from restate_node.types.execution.batches import APPLY_PATH, PLAN_PATH, BatchPart, BatchRequest
+
+
+class _Selected(msgspec.Struct):
+    rows: list[msgspec.Raw]
+
+
+_row_decoder: Final = msgspec.json.Decoder(ChainRow)
+
+
+class BatchRoutes:
+    """The handlers."""
+
+    def __init__(self, batches: Batches, engine: QueryEngine) -> None:
+        self._batches = batches
+        self._engine = engine
+
+    def paths(self) -> Sequence[AdminPath]:
+        preview = "/internal/invocations/{invocation}/restart-preview"
+        return [
+            AdminPath("POST", PLAN_PATH, self._plan, "Plan a batch", role=AccessRole.READ),
+            AdminPath("POST", APPLY_PATH, self._apply, "Apply a batch", role=AccessRole.OPERATE),
+            AdminPath("GET", preview, self._preview, "Check a restart", role=AccessRole.READ),
+        ]
+
+    async def _plan(self, request: Request) -> Response:
+        return json_response(
+            200, await self._batches.plan(await read(request, BatchRequest), self._select)
+        )
+
+    async def _apply(self, request: Request) -> Response:
+        part = await read(request, BatchPart)
+        audit(request, *(one.id for one in part.subjects), action=part.action.value)
+        results = await self._batches.apply(part, operator_of(request))
+        audit(request, failed=len(results.refusals), new_id=" ".join(results.restarts.values()))
+        return json_response(200, results)
+
+    async def _preview(self, request: Request) -> Response:
+        text, last_entry = request.path_params["invocation"], last_entry_of(request.query_params)
+        return json_response(200, {"notes": await self._batches.check_restart(text, last_entry)})
+
+    async def _select(self, condition: str, rows_max: int) -> list[ChainRow]:
+        code = "left(completion_failure, 5) as completion_failure"
+        columns = ", ".join(
+            code if name == "completion_failure" else name for name in CHAIN_COLUMNS
+        )
+        order = f"order by created_at, id limit {rows_max}"
+        sql = f"select {columns} from sys_invocation where {condition} {order}"
+        try:
+            async with aclosing(self._engine.query(sql, ResultFormat.JSON)) as chunks:
+                answer = b"".join([chunk async for chunk in chunks])
+        except QueryError as error:
+            status = 400 if isinstance(error, QueryRefused) else 503
+            raise RequestRefused(status, f"cannot select the invocations: {error}") from None
+        rows: list[ChainRow] = []
+        for some in portions(msgspec.json.decode(answer, type=_Selected).rows):
+            rows += map(_row_decoder.decode, some)
+            await asyncio.sleep(0)
+        return rows

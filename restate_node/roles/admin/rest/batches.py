@@ -1,0 +1,430 @@
+"""Batches: one action on many invocations, for the page and for `restatectl`.
+
+    plan     select by SQL ─▶ follow the chains ─▶ check each invocation
+    apply    act on a part of the plan
+
+`types.execution.batches` has the documents, and `protocol.invocation.chains` decides which
+invocation of a chain is taken. The partitions see to it that no part takes effect twice.
+`rest.batch_routes` serves this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.invocation import chains
+from restate_node.protocol.invocation.chains import ChainRow
+from restate_node.protocol.partition.commands.calls import resolve
+from restate_node.roles.admin.call_chains import for_each, portions, with_callers
+from restate_node.roles.admin.invocation_control import DELETING, InvocationControl
+from restate_node.roles.admin.rest.exchange import RequestRefused
+from restate_node.roles.admin.rest.invocations import (
+    Invocations,
+    parse_invocation,
+    refusal_of,
+)
+from restate_node.runtime.watch import Watch
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.batches import (
+    BATCH_BITS,
+    BatchAction,
+    BatchPart,
+    BatchPlan,
+    BatchRequest,
+    PartResults,
+    Refusal,
+    Subject,
+)
+from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.journal_commands import WorkflowTarget
+from restate_node.types.execution.schema import Schema
+from restate_node.types.execution.selections import FAILED_SQL, Selection, Status, all_of
+from restate_node.types.execution.targets import Target
+from restate_node.types.messages.invocations import (
+    Control,
+    Controlled,
+    ControlStatus,
+    RestartPreview,
+)
+
+SELECTED_MAX: Final = 100_000
+LISTED_MAX: Final = 10
+NAME_CHARACTERS_MAX: Final = 200
+
+Select = Callable[[str, int], Awaitable[list[ChainRow]]]
+"""The oldest invocations with an SQL condition, up to a number. Raises RequestRefused."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Rule:
+    """What an action needs."""
+
+    control: Control
+    needed: str
+    """SQL for the invocations that it can change, and has not changed yet."""
+    otherwise: str
+    """Why it skips any other invocation."""
+    covered: str = ""
+    """What becomes of the matching callees."""
+
+
+_OPEN: Final = "status <> 'completed'"
+_RULES: Final = {
+    BatchAction.CANCEL: _Rule(
+        Control.CANCEL,
+        f"{_OPEN} and stop_reason is null",
+        "has ended, or is being cancelled",
+        "left to a cancelled caller, which cancels its calls and may make others to undo its work",
+    ),
+    BatchAction.KILL: _Rule(Control.KILL, _OPEN, "has ended", "killed with a caller"),
+    BatchAction.PAUSE: _Rule(
+        Control.PAUSE,
+        "status in ('ready', 'running', 'backing-off', 'suspended')",
+        "is paused, has not begun, or has ended",
+    ),
+    BatchAction.RESUME: _Rule(
+        Control.RESUME, "status in ('paused', 'backing-off')", "is not paused"
+    ),
+    BatchAction.RESTART: _Rule(
+        Control.RESTART_AS_NEW,
+        "status = 'completed' and restarted_as is null",
+        "has not ended, or has been restarted",
+        "left to the restart of a caller",
+    ),
+    BatchAction.PURGE: _Rule(Control.PURGE, "status = 'completed'", "has not ended"),
+}
+_HANDLED_CALLEES: Final = f"""{FAILED_SQL} and invoked_by_id is not null
+    and (restarted_as is not null or stop_reason is not null)"""
+
+
+@dataclass(slots=True)
+class _Draft:
+    """A plan while its invocations are checked."""
+
+    request: BatchRequest
+    refusals: list[Refusal] = field(default_factory=list[Refusal])
+    notes: list[str] = field(default_factory=list[str])
+    claimed: set[Target] = field(default_factory=set[Target])
+    """The new keys of workflows, and the objects whose state a restart relies on."""
+    later_steps: dict[str, None] = field(default_factory=dict[str, None])
+    has_workflows: bool = False
+
+
+class Batches:
+    """Plans and applies batches. All methods raise RequestRefused."""
+
+    def __init__(
+        self,
+        controls: InvocationControl,
+        schema: Watch[Schema],
+        formats: ClusterFormat,
+        rng: random.Random,
+    ) -> None:
+        self._controls = controls
+        self._invocations = Invocations(controls, schema)
+        self._schema = schema
+        self._formats = formats
+        self._rng = rng
+
+    # ------------------------------------------------------------ selecting
+
+    async def plan(self, request: BatchRequest, select: Select) -> BatchPlan:
+        """Select, and make the checks of the action. Changes nothing."""
+        self._validate(request)
+        selection = request.selection
+        condition = all_of([selection.condition(self._formats()), *_needed(request)])
+        rows = await select(condition, SELECTED_MAX + 1)
+        if not rows:
+            await self._require_known_names(selection, select)
+        callees: list[ChainRow] = []
+        if rows and request.action is BatchAction.RESTART and not selection.ids:
+            callees = await select(_HANDLED_CALLEES, SELECTED_MAX)
+        plan = await self.plan_for(request, rows[:SELECTED_MAX], callees)
+        if len(rows) > SELECTED_MAX:
+            plan.notes.append(f"More match than these {SELECTED_MAX}: repeat this for the rest.")
+        return plan
+
+    def _validate(self, request: BatchRequest) -> None:
+        if request.selection == Selection():
+            raise RequestRefused(400, "give ids or a filter")
+        for text in request.selection.ids:
+            parse_invocation(text)
+        if "" in (request.step, request.key):
+            raise RequestRefused(400, "the step and the new key must not be empty")
+        where = request.deployment
+        is_named = where is not None and where.lower() not in ("keep", "latest")
+        if is_named and where not in self._schema.value.deployments:
+            text = f"there is no deployment {_shown(where)}: name one, or 'latest', or 'keep'"
+            raise RequestRefused(400, text)
+        self._require_upgraded(request.action)
+
+    def _require_upgraded(self, action: BatchAction) -> None:
+        needs_chains = action in (BatchAction.CANCEL, BatchAction.RESTART)
+        if needs_chains and not self._formats.has(Feature.BATCHES):
+            raise RequestRefused(
+                503,
+                f"cannot {action} in a batch until all nodes are upgraded: "
+                "act on single invocations, on the page or with the admin API",
+            )
+
+    async def _require_known_names(self, selection: Selection, select: Select) -> None:
+        """A name is known if it is registered, or if a retained invocation has it."""
+        deployments = self._schema.value.deployments
+        services = [
+            service
+            for deployment in deployments.values()
+            for service in deployment.services.values()
+            if selection.service in (None, service.name)
+        ]
+        handlers = {name for service in services for name in service.handlers}
+        service, handler, deployment = selection.service, selection.handler, selection.deployment
+        for noun, name, is_registered, named in (
+            ("service", service, bool(services), Selection(service=service)),
+            ("handler", handler, handler in handlers, Selection(service=service, handler=handler)),
+            ("deployment", deployment, deployment in deployments, Selection(deployment=deployment)),
+        ):
+            if name is None or is_registered:
+                continue
+            if not await select(named.condition(self._formats()), 1):
+                raise RequestRefused(400, f"there is no {noun} {_shown(name)}: correct the name")
+
+    async def plan_for(
+        self, request: BatchRequest, rows: list[ChainRow], callees: list[ChainRow]
+    ) -> BatchPlan:
+        """The plan for the rows that match and need the action. `callees` are the ended calls that
+        were restarted or stopped.
+        """
+        draft = _Draft(request)
+        with _reading():
+            await self._explain_ids(draft, rows)
+            unknown = len(draft.refusals)
+            outermost = await self._outermost(draft, rows, callees)
+            checked = await for_each(outermost, partial(self._checked, draft))
+        subjects = [one for one in checked if one is not None]
+        if request.key is not None and subjects and not draft.has_workflows:
+            raise RequestRefused(422, "only workflows take a new key, and none is selected")
+        return BatchPlan(
+            self._rng.getrandbits(BATCH_BITS),
+            subjects,
+            draft.refusals,
+            matched=len(subjects) + len(draft.refusals) - unknown,
+            left_alone=len(rows) - len(outermost),
+            has_workflows=draft.has_workflows,
+            notes=[*draft.notes, *_later_note(tuple(draft.later_steps))],
+        )
+
+    async def _explain_ids(self, draft: _Draft, rows: list[ChainRow]) -> None:
+        """Say why named invocations are left alone. An id that does not exist is an error."""
+        missing = sorted(set(draft.request.selection.ids) - {row.id for row in rows})
+        found = await for_each(
+            missing, lambda id: self._controls.columns_of(parse_invocation(id), ("id",))
+        )
+        for id, row in zip(missing, found, strict=True):
+            if row is None:
+                draft.refusals.append(Refusal(id, f"there is no invocation {id}"))
+            else:
+                otherwise = _RULES[draft.request.action].otherwise
+                draft.notes.append(f"Skipped {id}: it {otherwise}, or does not match.")
+        if (more := len(draft.notes) - LISTED_MAX) > 0:
+            draft.notes[LISTED_MAX:] = [f"Skipped {more} more."]
+
+    async def _outermost(
+        self, draft: _Draft, rows: list[ChainRow], callees: list[ChainRow]
+    ) -> list[ChainRow]:
+        action, named = draft.request.action, set(draft.request.selection.ids) or None
+        known = await with_callers(self._controls, action, [*rows, *callees])
+        matching = {row.id for row in rows}
+        for some in portions(callees):
+            matching.difference_update(chains.held_back(some, known))
+            await asyncio.sleep(0)
+        outermost: list[ChainRow] = []
+        for some in portions([row for row in rows if row.id in matching]):
+            outermost += (
+                r for r in some if not chains.is_covered(r, action, known, matching, named)
+            )
+            await asyncio.sleep(0)
+        if covered := len(matching) - len(outermost):
+            draft.notes.append(f"{_more(covered)} {_RULES[action].covered}.")
+        if held := len(rows) - len(matching):
+            reason = "a restart would run a call again that was restarted or stopped by itself"
+            draft.notes.append(f"{_more(held)} left alone: {reason}. An id overrides this.")
+        return outermost
+
+    # ------------------------------------------------------------ checking
+
+    async def _checked(self, draft: _Draft, row: ChainRow) -> Subject | None:
+        """None if the action would be refused, or is no longer needed."""
+        request = draft.request
+        try:
+            subject = Subject(row.id)
+            if request.action is BatchAction.RESTART:
+                found = await self._controls.preview(parse_invocation(row.id), step=request.step)
+                assert found is not None, "all nodes are upgraded"
+                if found.is_restarted:
+                    return None
+                subject = await self._restart_of(draft, row.id, found)
+            control = _RULES[request.action].control
+            options = _options(subject, request.deployment)
+            wanted = await self._invocations.prepared(control, row.id, options)
+            if control is Control.RESUME and wanted.deployment and not row.pinned_deployment_id:
+                _require_success(row.id, ControlStatus.PIN_FIXED, control)
+        except RequestRefused as refused:
+            draft.refusals.append(Refusal(row.id, refused.message))
+            return None
+        return subject
+
+    async def check_restart(self, id: str, last_entry: int) -> list[str]:
+        """Make the checks of one restart, whatever its new key is. Returns notes as in a plan."""
+        with _reading():
+            found = await self._controls.preview(parse_invocation(id), last_entry)
+        if found is not None:
+            _require_success(id, found.status)
+        await self._invocations.prepared(Control.RESTART_AS_NEW, id, {"from": str(last_entry)})
+        return _later_note(found.later_steps if found else ())
+
+    async def _restart_of(self, draft: _Draft, id: str, found: RestartPreview) -> Subject:
+        step, pattern = draft.request.step, draft.request.key
+        if found.status is ControlStatus.NO_SUCH_STEP:
+            raise RequestRefused(400, f"the journal of {id} has no step {_shown(step)}")
+        _require_success(id, found.status)
+        target, key = found.target, None
+        assert target is not None, "a possible restart has a target"
+        if target.kind.is_workflow_run:
+            draft.has_workflows = True
+            if pattern is None:
+                raise RequestRefused(422, f"{id} is a workflow, which needs a new 'key'")
+            key = pattern.replace("{key}", target.key)
+            is_first = _claim(draft, target, key)
+            holder = resolve(WorkflowTarget(target.service, key, target.scope))
+            if not is_first or await self._controls.columns_of(holder, ("id",)) is not None:
+                _require_success(id, ControlStatus.KEY_TAKEN)
+        elif found.uses_state and not _claim(draft, target, target.key):
+            _require_success(id, ControlStatus.KEY_BUSY)
+        draft.later_steps |= dict.fromkeys(found.later_steps)
+        return Subject(id, found.last_entry, key)
+
+    # ------------------------------------------------------------ applying
+
+    async def apply(self, part: BatchPart, by: str) -> PartResults:
+        """Act on each subject. One that is refused stops no other."""
+        self._require_upgraded(part.action)
+        results, control = PartResults(), _RULES[part.action].control
+
+        async def act(subject: Subject) -> None:
+            try:
+                _count(results, control, subject.id, await self._act(part, subject, by))
+            except RequestRefused as refused:
+                results.refusals.append(Refusal(subject.id, refused.message))
+            except Unanswered as unanswered:
+                error = f"{subject.id} is not confirmed: {unanswered}; try again"
+                results.refusals.append(Refusal(subject.id, error))
+
+        await for_each(part.subjects, act)
+        return results
+
+    async def _act(self, part: BatchPart, subject: Subject, by: str) -> Controlled:
+        control, options = _RULES[part.action].control, _options(subject, part.deployment)
+        prepared = await self._invocations.prepared(control, subject.id, options)
+        wanted = replace(prepared, by=by, once=True, batch=part.batch)
+        done = await self._controls.control(wanted)
+        if done.status is not ControlStatus.PIN_FIXED:
+            return done
+        # An invocation that is being retried changes its deployment by way of a pause.
+        row = await self._controls.columns_of(wanted.invocation, ("last_failure",))
+        if row is None or row["last_failure"] is None:
+            return Controlled(ControlStatus.NOT_RUNNING)
+        pause = replace(wanted, control=Control.PAUSE, deployment=None, batch=None)
+        await self._controls.control(pause)
+        return await self._controls.control(wanted)
+
+
+def _needed(request: BatchRequest) -> list[str]:
+    """Without ids or a status, a batch resumes only paused invocations, and restarts only failed
+    ones. That excludes a cancelled one, whatever error it has ended with.
+    """
+    action, status = request.action, request.selection.status
+    needed = [_RULES[action].needed]
+    if request.selection.ids:
+        return needed
+    if action is BatchAction.RESUME and status is None:
+        needed.append("status = 'paused'")
+    if action is BatchAction.RESTART and status in (None, Status.FAILED):
+        needed.append(f"{FAILED_SQL} and stop_reason is null")
+    return needed
+
+
+def _options(subject: Subject, deployment: str | None) -> dict[str, str]:
+    """The query parameters of the same action on one invocation."""
+    given = {"from": str(subject.last_entry), "key": subject.key, "deployment": deployment}
+    return {name: value for name, value in given.items() if value is not None}
+
+
+def _count(results: PartResults, control: Control, id: str, answer: Controlled) -> None:
+    """Raises RequestRefused for an answer that is an error."""
+    match answer.status:
+        case ControlStatus.ALREADY if control is not Control.RESUME:  # That one retries now.
+            results.changed += 1
+        case ControlStatus.NOT_FOUND if control in DELETING:
+            results.gone += 1
+        case ControlStatus.NOT_FOUND | ControlStatus.NOT_RUNNING | ControlStatus.NOT_COMPLETED if (
+            control is not Control.RESTART_AS_NEW
+        ):
+            results.changed += 1
+        case _:
+            _require_success(id, answer.status, control)
+            results.done += 1
+            if control is Control.RESTART_AS_NEW and answer.new_invocation is not None:
+                results.restarts[id] = id_text(answer.new_invocation)
+
+
+def _require_success(
+    id: str, status: ControlStatus, control: Control = Control.RESTART_AS_NEW
+) -> None:
+    if (refused := refusal_of(control, id, status)) is not None:
+        raise refused
+
+
+def _claim(draft: _Draft, target: Target, key: str) -> bool:
+    """False if an earlier restart of the batch needs the same key."""
+    claim = msgspec.structs.replace(target, handler="", key=key)
+    is_first = claim not in draft.claimed
+    draft.claimed.add(claim)
+    return is_first
+
+
+def _later_note(steps: Sequence[str]) -> list[str]:
+    if not steps:
+        return []
+    names = ", ".join(map(_shown, steps[:LISTED_MAX]))
+    return [
+        f"These later steps have run, and their effects stay: {names}. "
+        "If one of them undid a kept step, restart from that step."
+    ]
+
+
+def _more(count: int) -> str:
+    return f"{count} more {'is' if count == 1 else 'are'}"
+
+
+def _shown(name: str | None) -> str:
+    return repr((name or "")[:NAME_CHARACTERS_MAX])
+
+
+@contextmanager
+def _reading() -> Generator[None]:
+    try:
+        yield
+    except Unanswered as unanswered:
+        raise RequestRefused(
+            503, f"cannot check the invocations: {unanswered}; try again"
+        ) from None

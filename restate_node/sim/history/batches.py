@@ -1,0 +1,34 @@
+"""Events of a history about batches over chains of calls. See `history`."""
+
+from __future__ import annotations
+
+from restate_node.sim.history.events import Event, Line
+
+
+class TripCharged(Event, frozen=True):
+    """An attempt of that invocation has taken the payment for a trip."""
+
+    invocation: str
+    trip: str
+
+    def line(self) -> Line:
+        return "service", "charge", f"{self.invocation} charges {self.trip}"
+
+
+class UndoBegan(Event, frozen=True):
+    """The booking of a trip was cancelled, and its handler begins to undo it."""
+
+    invocation: str
+    trip: str
+
+    def line(self) -> Line:
+        return "service", "undo", f"{self.invocation} begins to release {self.trip}"
+
+
+class TripReleased(Event, frozen=True):
+    """The last step of that compensation has run."""
+
+    trip: str
+
+    def line(self) -> Line:
+        return "service", "undo", f"{self.trip} is released"

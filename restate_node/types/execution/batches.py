@@ -1,0 +1,113 @@
+"""The documents of a batch: one action on many invocations, as the page and `restatectl` send it.
+
+    BatchRequest ─▶ BatchPlan ─▶ the operator confirms ─▶ BatchPart ─▶ PartResults
+                                                             ▲──────────────┘ until all are sent
+
+A plan changes nothing, so it is also the dry run. No node keeps it: each part may go to any admin
+node, any number of times.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Final
+
+import msgspec
+
+from restate_node.types.execution.selections import Selection
+
+PLAN_PATH: Final = "/internal/batches/plan"
+APPLY_PATH: Final = "/internal/batches/apply"
+SUBJECTS_MAX: Final = 100
+"""In one part. The audit trail names them all."""
+BATCH_BITS: Final = 53
+"""Browsers round larger numbers."""
+
+
+class BatchAction(StrEnum):
+    """What a batch does to each invocation."""
+
+    CANCEL = "cancel"
+    KILL = "kill"
+    PAUSE = "pause"
+    RESUME = "resume"
+    RESTART = "restart"
+    PURGE = "purge"
+
+    @property
+    def done(self) -> str:
+        """The past participle."""
+        return "cancelled" if self is BatchAction.CANCEL else f"{self.removesuffix('e')}ed"
+
+
+class BatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What an operator wants."""
+
+    action: BatchAction
+    selection: Selection
+    deployment: str | None = None
+    """Where to resume: `latest`, `keep` or an id."""
+    step: str | None = None
+    """A restart keeps the steps before this one."""
+    key: str | None = None
+    """The new key of each workflow. `{key}` stands for its former key."""
+
+
+class Subject(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """An invocation to act on. A restart also has its last kept entry, and its new key."""
+
+    id: str
+    last_entry: int = 0
+    key: str | None = None
+
+
+class Refusal(msgspec.Struct, frozen=True):
+    """Why an invocation is not changed."""
+
+    id: str
+    error: str
+
+
+class BatchPlan(msgspec.Struct, frozen=True):
+    """What the batch will do."""
+
+    batch: int
+    """Identifies the batch in its parts."""
+    subjects: list[Subject]
+    """The oldest first."""
+    refusals: list[Refusal]
+    matched: int
+    """The subjects, and the existing invocations that are refused."""
+    left_alone: int
+    """Further invocations that match, but belong to a chain that gets the action elsewhere."""
+    has_workflows: bool
+    notes: list[str]
+    """Sentences that the operator must read before confirming."""
+
+
+class BatchPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Some subjects of a plan."""
+
+    action: BatchAction
+    batch: Annotated[int, msgspec.Meta(ge=0, lt=1 << BATCH_BITS)]
+    subjects: Annotated[list[Subject], msgspec.Meta(max_length=SUBJECTS_MAX)]
+    deployment: str | None = None
+
+
+class PartResults(msgspec.Struct):
+    """What has become of the subjects of a part."""
+
+    done: int = 0
+    """Changed by this batch, also if an earlier copy of the part did that."""
+    changed: int = 0
+    """They no longer needed the action."""
+    gone: int = 0
+    """They no longer existed, and the action may delete. An earlier copy of the part may have."""
+    refusals: list[Refusal] = []
+    restarts: dict[str, str] = {}
+    """The new id of each restarted invocation."""
+
+
+def counted(count: int) -> str:
+    """Such as `2 invocations`."""
+    return f"{count} invocation{'' if count == 1 else 's'}"
