@@ -7,6 +7,7 @@ type, and equals both forms. A copy has only the form of the wire.
 from __future__ import annotations
 
 import json
+from abc import abstractmethod
 from contextlib import suppress
 from typing import Any
 
@@ -23,9 +24,9 @@ class _TwoForms:
         """The typed form."""
         return self._typed
 
+    @abstractmethod
     def _plain(self) -> object:
         """A copy in the form of the wire."""
-        raise NotImplementedError
 
     @property
     def __class__(self) -> type:  # type: ignore[override]  # `isinstance` then accepts both.

@@ -46,7 +46,7 @@ except EmbeddingError as error:
 """
 """Its end cancels an attempt."""
 WITHIN_S = 300
-"""A fault of an SDK may hold the event loop for ever."""
+"""A fault of an SDK may block the event loop."""
 
 
 def python_with(release: str, directory: Path, *arguments: str | Path) -> str:

@@ -48,7 +48,7 @@ class Csv(Serde[list[str]]):
 
 class OnlyWrites(Csv):
     def deserialize(self, buf: bytes) -> list[str]:
-        raise NotImplementedError
+        raise ValueError("it only writes")
 
 
 shop = sdk.Service("Shop")
