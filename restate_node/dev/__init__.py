@@ -2,6 +2,7 @@
 
     command ─▶ session ─┬─ process_group ─▶ keeper ─▶ restate-node     directory, node_setup
                         ├─ process_group ─▶ keeper ─▶ the service      services, serving
+                        ├─ error_stream: hides what a check logs
                         ├─ saves: each one restarts the service
                         └─ admin_client: registers, retries            call_feed, curl_lines
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import re
 import signal
 import sys
 from collections.abc import Sequence
@@ -19,6 +18,7 @@ from restate_node.dev.node_setup import node_setup
 from restate_node.dev.saves import Saves
 from restate_node.dev.services import command_service, python_service
 from restate_node.dev.session import Session
+from restate_node.runtime.real.host.applications import NoApplication, parse_target
 from restate_node.runtime.real.sockets.front_address import ListenAddress, loopback_host
 from restate_node.runtime.terminal import print_any_text, visible
 
@@ -26,7 +26,6 @@ EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 SDK_PORT: Final = 9080
 """Where the SDKs listen by default."""
-_TARGET: Final = re.compile(r"(\w[\w.-]*?)(?:\.py)?(?::(\w+))?")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -61,9 +60,15 @@ async def _run(given: argparse.Namespace) -> None:
             f"ingress  {node.ingress_url}",
             f"node     {node.control_url}, with its log in {directory.path / LOG}",
         )
-        saves = Saves(given.watch or [Path()], service.suffixes)
+        saves = Saves(given.watch or _default_roots(given.application), service.suffixes)
         async with admin_client(node.admin_url) as admin:
             await Session(directory, node, admin, service, saves).run()
+
+
+def _default_roots(application: str | None) -> list[Path]:
+    """The working directory, and that of an application's file."""
+    file = parse_target(application).file if application else None
+    return [Path(), file.parent] if file is not None and file.parent.is_dir() else [Path()]
 
 
 def _stop_at_signals() -> None:
@@ -99,7 +104,13 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         allow_abbrev=False,
     )
     add = parser.add_argument
-    add("application", nargs="?", type=_target, metavar="MODULE:APP", help="A restate.app([...]).")
+    add(
+        "application",
+        nargs="?",
+        type=_target,
+        metavar="MODULE:APP",
+        help="A restate.app([...]). MODULE can be the path of a file.",
+    )
     add("--port", type=_port, help=f"Where COMMAND listens. It gets this as PORT. [{SDK_PORT}]")
     add("--fresh", action="store_true", help="Start without the calls and state of earlier runs.")
     add(
@@ -125,9 +136,10 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 
 def _target(text: str) -> str:
-    if (found := _TARGET.fullmatch(text)) is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is no module and name, such as shop:app")
-    return f"{found[1]}:{found[2] or 'app'}"
+    try:
+        return str(parse_target(text))
+    except NoApplication as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _port(text: str) -> int:

@@ -25,6 +25,7 @@ DEFAULT_PATH: Final = Path(".restate-dev")
 NODE_NAME: Final = "node"
 MARK: Final = "restate-node-dev"
 LOG: Final = "node.log"
+CHECK_LOG: Final = "check.log"
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,8 @@ class Program:
     """Descriptors that it inherits."""
     log: BinaryIO | None = None
     """Gets its output. Without a log, it shares the terminal."""
+    errors: int | None = None
+    """A descriptor that gets its standard error instead."""
 
 
 @asynccontextmanager
@@ -59,7 +61,7 @@ def _start(program: Program) -> tuple[subprocess.Popen[bytes], int]:
         env={**os.environ, **program.variables},
         stdin=program.log and subprocess.DEVNULL,
         stdout=program.log,
-        stderr=program.log,
+        stderr=program.log if program.errors is None else program.errors,
         pass_fds=(far, *program.files),
         start_new_session=True,
     )

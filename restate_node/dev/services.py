@@ -36,6 +36,8 @@ class Service:
     address: ListenAddress
     suffixes: tuple[str, ...]
     """Of its source files."""
+    logs_checks: bool = False
+    """Whether its SDK logs the replays of a check. `serving` filters them."""
 
     @property
     def uri(self) -> str:
@@ -85,4 +87,4 @@ def command_service(command: Sequence[str], address: ListenAddress) -> Service:
     if not is_free(address.host, address.port):
         raise DevError(f"port {address.port} is in use: stop its program, or pass another --port")
     variables = _VARIABLES | {"PORT": str(address.port)}
-    return Service(Program(command, variables, GRACE_S), address, SOURCE_SUFFIXES)
+    return Service(Program(command, variables, GRACE_S), address, SOURCE_SUFFIXES, logs_checks=True)

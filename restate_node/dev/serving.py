@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
 import socket
 import sys
@@ -19,26 +18,23 @@ from contextlib import suppress
 
 from restate_node.runtime import python_sdk
 from restate_node.runtime.asgi import AsgiApplication, Headers
+from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
 
 
 def load(target: str) -> AsgiApplication:
-    """Import the application from the working directory, or exit with the reason."""
-    module, _, name = target.partition(":")
-    sys.path.insert(0, os.getcwd())
+    """Import the application, or exit with the reason."""
     try:
-        __import__(module)  # Unlike `import_module`, it hides its own frames in a traceback.
+        return applications.load_application(applications.parse_target(target))
+    except applications.NoApplication as error:
+        sys.exit(str(error))
     except Exception as error:
-        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-            sys.exit(f"there is no module {module!r} in {os.getcwd()}: start in its directory")
-        assert error.__traceback__ is not None
-        traceback.print_exception(error.with_traceback(error.__traceback__.tb_next))
+        frames, ours = error.__traceback__, (__file__, applications.__file__, "<frozen ")
+        while frames is not None and frames.tb_frame.f_code.co_filename.startswith(ours):
+            frames = frames.tb_next
+        traceback.print_exception(error.with_traceback(frames))
         sys.exit(1)
-    application: AsgiApplication | None = getattr(sys.modules[module], name, None)
-    if not callable(application):
-        sys.exit(f"{target} is no application: write `{name} = restate.app([...])` in {module}")
-    return application
 
 
 async def serve(application: AsgiApplication, listening: socket.socket) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final
 
@@ -19,7 +19,8 @@ from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
 from restate_node.dev.call_feed import CallFeed
 from restate_node.dev.console import DevError, counted, say, terminal_restored
 from restate_node.dev.curl_lines import curl_lines
-from restate_node.dev.directory import LOG, Directory
+from restate_node.dev.directory import CHECK_LOG, LOG, Directory
+from restate_node.dev.error_stream import ErrorStream
 from restate_node.dev.node_setup import NodeSetup
 from restate_node.dev.process_group import process_group
 from restate_node.dev.saves import Saves, forget_compiled
@@ -89,14 +90,18 @@ class Session:
             forget_compiled(paths)
 
     async def _serve(self) -> None:
-        with terminal_restored():
-            async with process_group(self.service.program) as exit_code, task_group() as tasks:
-                introducing = tasks.create_task(self._introduce())
+        errors, program = ErrorStream(self.directory.path / CHECK_LOG), self.service.program
+        if self.service.logs_checks:
+            program = replace(program, errors=errors.descriptor)
+        with terminal_restored(), errors.passing():
+            async with process_group(program) as exit_code, task_group() as tasks:
+                introducing = tasks.create_task(self._introduce(errors))
                 code = await exit_code()
                 introducing.cancel()
+            errors.release(shows=True)  # It may have ended during the check.
         say(f"the service has ended with code {code}: save a file to start it again")
 
-    async def _introduce(self) -> None:
+    async def _introduce(self, errors: ErrorStream) -> None:
         """Make the new code known to the node."""
         hint = f"waiting for the service to answer at {self.service.uri}"
         hinting = asyncio.get_running_loop().call_later(SILENT_S_MAX, say, hint)
@@ -107,20 +112,23 @@ class Session:
         await self._wait_for_node()
         try:
             deployment = await self.admin.register(self.service.uri)
-            await self._pause_misfits(deployment["id"])
+            await self._pause_misfits(deployment["id"], errors)
             retried = await self._retry(deployment["id"])
         except AdminFailed as failed:
             say(f"cannot register the service: {failed}; save a file to try again")
         else:
             self._announce(deployment["services"], retried)
 
-    async def _pause_misfits(self, deployment: str) -> None:
+    async def _pause_misfits(self, deployment: str, errors: ErrorStream) -> None:
         """Pause the open invocations that the new code no longer fits, and say which."""
+        errors.hold()
         try:
             answer = await self.admin.request("POST", f"/deployments/{deployment}/pause-misfits")
         except AdminFailed as failed:
+            errors.release(shows=True)
             say(f"open calls were not checked against the new code: {failed}")
         else:
+            errors.release()
             say(*answer["lines"])
 
     async def _retry(self, deployment: str) -> int:

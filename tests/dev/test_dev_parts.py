@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import shlex
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
+from watchfiles import Change
 
 from restate_node.dev import serving
 from restate_node.dev.call_feed import CallFeed, NewRows
@@ -20,9 +22,10 @@ from restate_node.dev.curl_lines import curl_lines, example
 from restate_node.dev.directory import claim
 from restate_node.dev.node_setup import DEFAULTS, node_setup
 from restate_node.dev.process_group import Program, process_group
-from restate_node.dev.saves import is_source
+from restate_node.dev.saves import Saves, is_source
 from restate_node.dev.services import SOURCE_SUFFIXES, command_service, python_service
 from restate_node.node.config.keys import known_keys
+from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from tests.dev.running_command import is_alive
 from tests.ports import HOST
@@ -80,6 +83,7 @@ def test_options_of_the_user_win(tmp_path: Path) -> None:
         ("shop:api", "shop:api", []),
         ("--fresh shop", "shop:app", []),
         ("shop.py", "shop:app", []),
+        ("../src/my-shop.py:api", "../src/my-shop.py:api", []),
         ("store.shop:app", "store.shop:app", []),
         ("--port 1 -- npm run dev -- --fresh", None, ["npm", "run", "dev", "--", "--fresh"]),
     ],
@@ -127,6 +131,10 @@ def test_no_application(target: str, reason: str, monkeypatch: pytest.MonkeyPatc
     [
         ("shop.py", True),
         ("src/app.ts", True),
+        (".env", True),
+        ("api/.env.local", True),
+        (".env.swp", False),
+        (".env/lib/six.py", False),
         ("shop.sqlite", False),
         (".#shop.py", False),
         ("dist/app.js", False),
@@ -137,6 +145,43 @@ def test_which_saves_count(path: str, counts: bool) -> None:
     """Goal: what a service writes never restarts it. How: a table, below a hidden directory."""
     root = Path("/.projects/build")
     assert is_source(root / path, [root], SOURCE_SUFFIXES) is counts
+
+
+async def test_moved_directories_count(tmp_path: Path) -> None:
+    """Goal: a package that comes or goes restarts the service, and other directories do not."""
+    saves = Saves([tmp_path], SOURCE_SUFFIXES)
+    for name in ("prices/eu/rates.py", "uploads/a.png", "dist/app.js"):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).touch()
+    for change, expected in ((Change.added, "rates.py"), (Change.deleted, "prices")):
+        for name in ("prices", "uploads", "dist"):
+            saves.note(change, tmp_path / name)
+        assert [Path(path).name for path in await saves.next()] == [expected]
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("target", "file", "imports"),
+    [
+        ("__main__:app", "__main__.py", "import prices"),
+        ("shop", "src/shop.py", "import prices"),
+        ("shop.web:app", "src/shop/web.py", "from shop import prices"),
+        ("src/shop/__main__.py", "src/shop/__main__.py", "from . import prices"),
+        ("services/re.py:app", "services/re.py", "import prices"),
+    ],
+)
+def test_layouts(tmp_path: Path, target: str, file: str, imports: str) -> None:
+    """Goal: the usual projects load, with only the standard library. How: a table."""
+    path = tmp_path / file
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"{imports}\napp = prices.cents\nassert __name__ != '__main__'\n")
+    path.with_name("prices.py").write_text("def cents(): return 20")
+    if imports.startswith("from"):
+        path.with_name("__init__.py").touch()
+    loader = f"import runpy; m = runpy.run_path({applications.__file__!r})"
+    program = f"{loader}; print(m['load_application'](m['parse_target']({target!r}))())"
+    command = (sys.executable, "-I", "-S", "-c", program)
+    assert subprocess.check_output(command, cwd=tmp_path, timeout=60) == b"20\n"
 
 
 @pytest.mark.process

@@ -13,7 +13,7 @@ import httpx2
 import pytest
 
 from tests.dev.running_command import RunningCommand, running
-from tests.ports import free_ports
+from tests.ports import HOST, free_ports
 from tests.process.node_processes import READY_WITHIN_S, http, run
 from tests.promises.test_typescript_page import node_js
 
@@ -162,6 +162,23 @@ def test_a_save_that_breaks_a_waiting_workflow(tmp_path: Path) -> None:
         dev.expect("done +Order/1/run")
         assert dev.printed.count("reserved") == 1
         assert "Traceback" not in dev.printed
+
+
+@pytest.mark.slow
+def test_a_check_of_a_command_is_quiet(tmp_path: Path) -> None:
+    """Goal: a save that breaks nothing prints no mismatch. How: a waiting workflow, and `.env`."""
+    waiting = ORDER.replace("    return await", '    print("waits")\n    return await')
+    save(tmp_path / "shop.py", SHOP + waiting)
+    port = str(free_ports(1)[0])
+    serve = (sys.executable, "-m", "restate", "serve", "shop:app", "--host", HOST, "--port", port)
+    with running((*DEV, "--port", port, "--", *serve), tmp_path) as dev:
+        call(f"{ready(dev)}/Order/1/run/send")
+        dev.expect("waits")
+        (tmp_path / ".env").write_text("A=1")
+        dev.expect("saved .env")
+        dev.expect("^ready: ")
+        assert "Traceback" not in dev.printed
+        assert "mismatch" in (tmp_path / ".restate-dev" / "check.log").read_text()
 
 
 @pytest.mark.slow
