@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
+from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.replay import misfits
 from restate_node.roles.admin.replay.checks import Checks, refusing
 from restate_node.roles.admin.replay.stored import StoredInvocations
 from restate_node.runtime.services import ServiceTransport
+from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.replay_documents import CheckDeployment
+from restate_node.types.execution.replays import Fit, Journal, Verdict
 
 
 def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Checks:
@@ -24,6 +28,26 @@ def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Chec
     )
 
 
+async def fits(
+    node: Node, deployment: str, transport: ServiceTransport | None = None
+) -> dict[str, Fit]:
+    """The answer for each open invocation of a deployment, by its id, against the code that is at
+    its address now. Changes nothing. Raises CheckRefused.
+    """
+    found: dict[str, Fit] = {}
+
+    async def note(journal: Journal, verdict: Verdict) -> Verdict:
+        found[id_text(journal.invocation)] = Fit.of(verdict)
+        return verdict
+
+    with refusing():
+        checks = replay_checks(node, transport)
+        address = address_of_deployment(checks.deployment(deployment))
+        result = await checks.check_all(address, CheckDeployment(source=deployment), note)
+    groups = (group for group in result.misfits if group.subject != "schedule")
+    return found | {one: Fit.of(group.misfit) for group in groups for one in group.ids}
+
+
 async def pause_misfits(
     node: Node,
     deployment: str,
@@ -31,7 +55,8 @@ async def pause_misfits(
     program: str = "restatectl",
 ) -> list[str]:
     """Check the open invocations of a deployment against its code, and pause those that do not
-    fit. Returns one line for each kind, with the command that helps. Raises CheckRefused.
+    fit. Returns one line for each kind, with the command that helps, and one that counts those
+    that are not proven to fit. Raises CheckRefused.
 
     A pause ends the attempt at once. So a caller can keep attempts from the new code until this
     returns, and pass a `transport` that reaches the code meanwhile. `program` is `restatectl` with

@@ -270,7 +270,8 @@ def _check_still_there(known: Deployment, discovered: Deployment) -> Registratio
 def _missing(what: str) -> RegistrationRefusal:
     text = (
         f"[META0016] the deployment cannot be updated: {what}. Running invocations could not "
-        "continue; set overwrite to replace what is registered"
+        "continue. Register the code as a new deployment, or replace what is registered by "
+        "PATCH /deployments/ID with overwrite"
     )
     return RegistrationRefusal(RefusalKind.CONFLICT, text, "META0016")
 

@@ -18,7 +18,13 @@ from restate_node.types.execution.attempts import (
     MalformedMessage,
 )
 from restate_node.types.execution.invocations import id_text, parse_id_text
-from restate_node.types.execution.journal import FIRST_COMMAND, Entry, MessageType, is_notification
+from restate_node.types.execution.journal import (
+    FIRST_COMMAND,
+    AwaitPoint,
+    Entry,
+    MessageType,
+    is_notification,
+)
 from restate_node.types.execution.replays import JOURNAL_BYTES_MAX, Journal
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.options.settings import HIDDEN
@@ -72,6 +78,7 @@ class _Line(_Head, kw_only=True):
         Annotated[int, msgspec.Meta(ge=PROTOCOL_VERSION_MIN, le=PROTOCOL_VERSION_MAX)] | None
     )
     failing: bool
+    awaiting: AwaitPoint | msgspec.UnsetType = msgspec.UNSET
     entries: Annotated[list[_EntryInFile], msgspec.Meta(min_length=1)]
 
 
@@ -92,6 +99,7 @@ def encode_journal(journal: Journal) -> bytes:
         random_seed=f"{journal.random_seed:016x}",
         protocol_version=journal.protocol_version,
         failing=journal.is_failing,
+        awaiting=journal.awaiting or msgspec.UNSET,
         entries=[_exported(entry) for entry in journal.entries],
     )
     return msgspec.json.encode(line) + b"\n"
@@ -110,6 +118,14 @@ def read_journals(file: BinaryIO) -> Iterator[Journal]:
             yield _decoded(line, number)
     if is_empty:
         raise BadJournalFile("it has no journal: write one with `restatectl invocations export`")
+
+
+def has_hidden_header(entry: Entry) -> bool:
+    """Whether the export has replaced the value of a header in this input or call."""
+    if entry.kind not in _WITH_HEADERS:
+        return False
+    headers = parse(_WITH_HEADERS[MessageType(entry.kind)], entry.payload).headers
+    return any(one.key.lower() in CREDENTIALS and one.value == HIDDEN for one in headers)
 
 
 def _exported(entry: Entry) -> _EntryInFile:
@@ -156,6 +172,7 @@ def _journal(line: _Line) -> Journal:
         idempotency_key=line.idempotency_key,
         limit_key=line.limit_key,
         is_failing=line.failing,
+        awaiting=None if line.awaiting is msgspec.UNSET else line.awaiting,
     )
 
 

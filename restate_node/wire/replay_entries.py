@@ -7,13 +7,24 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.types.execution import journal_commands as does
+from restate_node.types.execution.invocations import Failure
 from restate_node.types.execution.journal import FIRST_CUSTOM, Entry, MessageType
-from restate_node.wire import service_commands
+from restate_node.wire import service_commands, service_notifications
 from restate_node.wire.journal_texts import command_type
 from restate_node.wire.pb import service_protocol_pb2 as pb
+from restate_node.wire.service_commands import completions
 from restate_node.wire.service_control import completion_of, step_of
 
-__all__ = ["completion_of", "fence", "label", "label_of", "step_of", "unreadable_step"]
+__all__ = [
+    "completion_of",
+    "completions",
+    "failed_step",
+    "fence",
+    "label",
+    "label_of",
+    "step_of",
+    "unreadable_step",
+]
 
 NAME_CHARACTERS_MAX: Final = 100
 _FENCE_NAME: Final = "end of a replay check, which is no error"
@@ -26,9 +37,15 @@ def fence() -> Entry:
     return Entry(MessageType.CLEAR_STATE_COMMAND, _FENCE.SerializeToString())
 
 
+def failed_step(completion: int) -> Entry:
+    """The result of a step that must not run."""
+    failure = Failure(500, "a replay check runs no step")
+    return service_notifications.completion(MessageType.RUN_COMPLETION, completion, failure)
+
+
 def unreadable_step() -> Entry:
-    """A Run command that ends within a number."""
-    return Entry(MessageType.RUN_COMMAND, b"\xff")
+    """A Run command whose name is a number. The SDK for Python rejects it, but we do not."""
+    return Entry(MessageType.RUN_COMMAND, bytes([pb.RunCommandMessage.NAME_FIELD_NUMBER << 3, 0]))
 
 
 def label(kind: int, name: str | None) -> str:

@@ -39,29 +39,42 @@ def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None
     check(page, f"127.0.0.1:{free_ports(1)[0]}")
     expect(page.get_by_role("alert")).to_contain_text("error when calling")
     check(page, new.serve())
-    see(page, "entry 1 is Run 'reserve', but the code issues Run 'screen'")
+    see(page, "step 1 is Run 'reserve', but the code issues Run 'screen'")
     see(page, "Checked: 0 fit, 1 do not.")
     card(page, "What does not fit").get_by_role("link").click()
     see(page, order)
     assert new.steps == []
 
+    register(node, Shop("step added at the end").serve())
+    visit(page, node, "services")
+    expect(row.get_by_role("cell", name="1", exact=True)).to_be_visible()
+    row.get_by_role("link", name="Move…").click()
+    press(page, "Move")
+    see(page, "Done: 1 moved, 0 do not fit.")
+
 
 def test_pages_add_up(page: Page, node: NodeProcess) -> None:
     """Goal: the view asks until the last page, and a failure stays text. Method: two made pages."""
     misfit = {"cause": "raises", "now": "the code raises an error", "detail": MARKUP}
+    silent = {"cause": "unanswered", "now": "the service gave no answer"}
     group = {"handler": "A/b", "subject": "open", "misfit": misfit, "count": 2, "ids": ["inv_1"]}
     skipped = {"handler": "A/c", "reason": "it uses explicit recovery", "count": 4}
 
     def answer(route: Route) -> None:
         asked: Any = route.request.post_data_json
         following = None if asked.get("after") == "second" else "second"
-        body = {"fit": 3, "misfits": [group], "skipped": [skipped], "next": following}
+        body = {
+            "fit": 3,
+            "misfits": [group, group | {"misfit": silent}],
+            "skipped": [skipped],
+            "next": following,
+        }
         route.fulfill(content_type="application/json", body=json.dumps(body))
 
     page.route("**/deployments/check", answer)
     visit(page, node, "check")
     check(page, node.admin)
-    see(page, "Checked: 6 fit, 4 do not.")
+    see(page, "Checked: 6 fit, 4 do not, 4 not proven.")
     see(page, "A/c: skipped 8 invocations")
-    expect(card(page, "What does not fit")).to_contain_text(MARKUP)
+    expect(card(page, "What does not fit, or is not proven")).to_contain_text(MARKUP)
     assert page.locator("main img").count() == 0

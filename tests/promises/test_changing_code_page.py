@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.types.execution.replays import MisfitCause
+from restate_node.types.execution.replays import Doubt, MisfitCause
 from restate_node.types.execution.targets import TargetKind
 from tests.ports import free_ports
 from tests.process.node_processes import PROGRAMS, NodeProcess, eventually
@@ -65,7 +65,7 @@ def test_the_walk(node: NodeProcess, tmp_path: Path) -> None:
         assert move.matches(printed) and orders[0] in printed, printed
         shell.paste(export.commands.replace("ID", orders[2]))
     exported = json.loads((tmp_path / "order.journal").read_text("utf-8"))
-    assert set(exported) == names_in(section(PAGE, "The journal file"))
+    assert {*exported, "awaiting"} == names_in(section(PAGE, "The journal file"))
     [(name, text)] = FILE.findall(PAGE)
     (tmp_path / name).write_text(text, encoding="utf-8")
     assert "1 passed" in run(tmp_path, "-m", "pytest", "-q", name, *ALONE)
@@ -78,5 +78,5 @@ def names_in(text: str) -> set[str]:
 
 def test_the_tables_are_complete() -> None:
     """Goal: the page names all causes and kinds of handlers. Method: compare with the enums."""
-    assert names_in(section(PAGE, "Check new code")) >= set(MisfitCause)
+    assert names_in(section(PAGE, "Check new code")) >= {*MisfitCause, *Doubt}
     assert all(f"`{kind.name.lower()}`" in section(PAGE, "The journal file") for kind in TargetKind)

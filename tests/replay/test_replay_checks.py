@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import json
 from base64 import b64decode
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,12 +16,12 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.node.node import Node
-from restate_node.node.replays import pause_misfits, replay_checks
+from restate_node.node.replays import fits, pause_misfits, replay_checks
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.admin.discovery import DeploymentAddress
 from restate_node.roles.admin.replay import checks as pages
 from restate_node.roles.admin.replay import replayer, stored
-from restate_node.roles.admin.replay.checks import CheckRefused, Checks
+from restate_node.roles.admin.replay.checks import CheckRefused
 from restate_node.roles.admin.replay.uses import deployment_uses
 from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.testing import Cluster, DoesNotFit, Invocation, NotPossible
@@ -29,11 +29,10 @@ from restate_node.types.data_format import Format
 from restate_node.types.execution.replay_documents import (
     CheckDeployment,
     CheckPage,
-    CheckReport,
     DeploymentUse,
     MoveInvocations,
 )
-from restate_node.types.execution.replays import CHECK_HEADER, MisfitCause
+from restate_node.types.execution.replays import CHECK_HEADER, Fit, MisfitCause
 from tests.replay.orders import INACTIVITY_S, KINDS, Shop
 
 Result = TypeVar("Result")
@@ -49,26 +48,20 @@ async def on_node(restate: Cluster, ask: Callable[[Node], Coroutine[Any, Any, Re
     return await restate._ask(ask)  # pyright: ignore[reportPrivateUsage]
 
 
-async def all_pages(restate: Cluster, page: Callable[[Checks, Any], Awaitable[CheckPage]]) -> Any:
-    async def ask(node: Node) -> CheckPage:
-        report, after = CheckReport(), None
-        while True:
-            report.add(found := await page(replay_checks(node), after))
-            if (after := found.next) is None:
-                return report.page()
-
-    return await on_node(restate, ask)
-
-
 async def check(restate: Cluster, application: Any, **options: Any) -> CheckPage:
     """Tests can serve an application only by registering it. That moves no invocation."""
     address = DeploymentAddress((await restate.register(application)).uri, False, {})
     wanted = CheckDeployment(**options)
-    return await all_pages(restate, lambda it, at: it.check(address, replace(wanted, after=at)))
+    return await on_node(restate, lambda node: replay_checks(node).check_all(address, wanted))
 
 
-async def move(restate: Cluster, old: str) -> CheckPage:
-    return await all_pages(restate, lambda it, at: it.move(old, MoveInvocations(after=at)))
+async def move(restate: Cluster, old: str, **options: Any) -> CheckPage:
+    wanted = MoveInvocations(**options)
+    return await on_node(restate, lambda node: replay_checks(node).move_all(old, wanted))
+
+
+async def answers(restate: Cluster, deployment: str) -> dict[str, Fit]:
+    return await on_node(restate, lambda node: fits(node, deployment))
 
 
 async def uses(restate: Cluster) -> list[DeploymentUse]:
@@ -292,7 +285,8 @@ async def test_misfits_pause_until_they_fit_again(restate: Cluster) -> None:
     await passing(INACTIVITY_S + 1)
     await made["held"].pause()
     (known,) = await uses(restate)
-    assert await on_node(restate, lambda node: pause_misfits(node, known.id)) == []
+    (line,) = await on_node(restate, lambda node: pause_misfits(node, known.id))
+    assert line.startswith("not proven to fit, and not paused: 1 invocation.")
 
     shop.change = "step added first"
     (line,) = await on_node(restate, lambda node: pause_misfits(node, known.id))
@@ -304,7 +298,7 @@ async def test_misfits_pause_until_they_fit_again(restate: Cluster) -> None:
 
     shop.change = ""
     lines = await on_node(restate, lambda node: pause_misfits(node, known.id))
-    assert lines == ["resumed 2 invocations that the code fits again"]
+    assert lines[-1] == "resumed 2 invocations that the code fits again"
     assert [status == "paused" for status, _ in (await status_of(made)).values()] == [0, 0, 1]
 
 

@@ -55,6 +55,7 @@ def test_bad_arguments_get_one_line(node: NodeProcess) -> None:
         ("check", closed, "error when calling"),
         ("check", node.admin, "--use-http1.1", "status code 404"),
         ("check", known["address"], "--from", NO_DEPLOYMENT, "there is no deployment"),
+        ("check", known["address"], "--skip", "Greter", "cannot skip 'Greter'"),
         ("move", "old", "is not such an id"),
         ("move", NO_DEPLOYMENT, "there is no deployment"),
         ("move", known["id"], "register the new code first"),
@@ -101,6 +102,18 @@ def test_what_leaves_or_changes_is_audited(node: NodeProcess) -> None:
     uses = {one["id"]: one for one in node.ctl_json("deployments", "list")["deployments"]}
     assert uses[old]["removable"]
     assert "hunter2" not in node.log.read_text("utf-8")
+
+
+def test_the_way_back(node: NodeProcess) -> None:
+    """Goal: a forced registration makes old code the latest, and orders move back to it."""
+    address = Shop().serve()
+    shop.register(node, address)
+    bad, _ = waiting_order(node, "back")
+    body = json.dumps({"uri": address, "force": True}).encode()
+    good = json.loads(http(f"{node.admin}/deployments", body, WITHIN_S)[1])["id"]
+    eventually(lambda: node.ctl("deployments", "move", bad).code == 0, WITHIN_S, "moved", [node])
+    uses = {one["id"]: one for one in node.ctl_json("deployments", "list")["deployments"]}
+    assert (uses[good]["pinned"], uses[bad]["removable"]) == (1, True)
 
 
 def test_a_deployment_gets_a_new_address(node: NodeProcess) -> None:

@@ -39,6 +39,9 @@ Skip = Annotated[
     list[str] | None,
     typer.Option(metavar="SERVICE[/HANDLER]", help="Replay none of its journals. Repeatable."),
 ]
+AcceptUnproven = Annotated[
+    bool, typer.Option("--accept-unproven", help="Accept invocations that are not proven to fit.")
+]
 _FROM = "Only the invocations of this deployment."
 _COMPLETED = "Also the newest N completed invocations."
 _HEADER = "Send this header to the code. Repeatable."
@@ -86,6 +89,7 @@ async def check(
         int, typer.Option(min=0, max=COMPLETED_MAX, metavar="N", help=_COMPLETED)
     ] = 0,
     skip: Skip = None,
+    accept_unproven: AcceptUnproven = False,
     header: Annotated[list[str] | None, typer.Option(metavar="NAME=VALUE", help=_HEADER)] = None,
     use_http_11: Annotated[
         bool, typer.Option("--use-http1.1", help="The code does not speak HTTP/2.")
@@ -94,7 +98,8 @@ async def check(
         str | None, typer.Option(metavar="ARN", help="The role for a Lambda function.")
     ] = None,
 ) -> Report:
-    """Name the open invocations that the code at URL would break. Exits with 1 if there are any.
+    """Name the open invocations that the code at URL would break, and those that are not proven
+    to fit. Exits with 1 if there are any.
 
     An admin node replays their journals against the code, which need not be registered. No step
     runs, and nothing is stored. Code outside steps does run. URL can also be the ARN of a Lambda
@@ -106,7 +111,7 @@ async def check(
     JSON:
       {"fit", "completed_fit", "skipped": [{"handler", "reason", "count"}],
        "misfits": [{"handler", "subject", "deployment", "count", "ids",
-                    "misfit": {"cause", "now", "recorded", "entry", "detail"}}]}
+                    "misfit": {"cause", "now", "recorded", "entry", "detail", "step", "doubt"}}]}
     """
     field = "deployment" if url.startswith("dp_") else "arn" if is_arn(url) else "uri"
     wanted = CheckDeployment(
@@ -124,7 +129,8 @@ async def check(
 
     result = await _all_pages(page, "Checking")
     lines = check_lines(result, with_completed=completed > 0)
-    return Report(_document(result), tuple(lines), exit_code=int(bool(result.misfits)))
+    fails = any(not (accept_unproven and group.misfit.doubt) for group in result.misfits)
+    return Report(_document(result), tuple(lines), exit_code=int(fails))
 
 
 @command(app, "move")
@@ -136,9 +142,11 @@ async def move(
         str | None, typer.Option(metavar="NEW", help="[default: the latest for each service]")
     ] = None,
     skip: Skip = None,
+    accept_unproven: AcceptUnproven = False,
 ) -> Report:
-    """Check each open invocation of a deployment, and pin those that fit to a newer one. Suspended
-    and paused invocations do not wake. Lists the rest, and exits with 1 if there is one.
+    """Check each open invocation of a deployment, and pin those that are proven to fit to another
+    one. Suspended and paused invocations do not wake. Lists the rest, and exits with 1 if there is
+    one.
 
     Example:
       restatectl deployments move dp_11pXug0mWsff2NOoRBZbOcV
@@ -148,7 +156,7 @@ async def move(
     """
 
     def page(after: str | None) -> Awaitable[bytes]:
-        body = msgspec.json.encode(MoveInvocations(to, tuple(skip or ()), after))
+        body = msgspec.json.encode(MoveInvocations(to, tuple(skip or ()), after, accept_unproven))
         return ask(session.cluster, DeploymentsSvc.Move, MoveRequest(deployment=old, json=body))
 
     result = await _all_pages(page, "Moving")

@@ -30,7 +30,10 @@ def move_lines(result: CheckPage, source: str) -> list[str]:
     """What stays, and the totals."""
     moved, left = f"Moved {counted(result.fit, 'invocation')}", staying(result)
     rest = f"{left} left on {source}" if left else f"None is left on {source}"
-    return [*_details(result), f"{moved}. {rest}."]
+    lines = [*_details(result), f"{moved}. {rest}."]
+    if any(group.misfit.doubt for group in result.misfits):
+        lines.insert(-1, "--accept-unproven also moves those that are not proven.")
+    return lines
 
 
 def staying(result: CheckPage) -> int:
@@ -50,7 +53,8 @@ def _details(result: CheckPage) -> Iterator[str]:
 def _group(group: MisfitGroup) -> Iterator[str]:
     where = "" if group.deployment is None else f" on {group.deployment}"
     yield f"{group.handler}: {group.counted}{where}"
-    yield f"  {group.misfit}"
+    is_unproven = group.misfit.doubt is not None
+    yield f"  {'not proven: ' if is_unproven else ''}{group.misfit}"
     if group.misfit.detail:
         yield f"  ({group.misfit.detail})"
     yield from (f"    {one}" for one in group.ids[:IDS_MAX])
@@ -66,5 +70,5 @@ def _count(result: CheckPage, *subjects: str, is_certain: bool = True) -> int:
 
 def _total(title: str, fit: int, result: CheckPage, *subjects: str) -> str:
     unknown = _count(result, *subjects, is_certain=False)
-    rest = f", {unknown} could not be checked" if unknown else ""
+    rest = f", {unknown} not proven" if unknown else ""
     return f"{title}: {fit} fit, {_count(result, *subjects)} do not{rest}."

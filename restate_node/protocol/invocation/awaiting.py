@@ -72,6 +72,17 @@ def is_hopeless(point: AwaitPoint) -> bool:
     return waits_for_nothing or not is_runnable(point, lambda _: Arrival.SUCCESS)
 
 
+def still_awaited(point: AwaitPoint, known: Known) -> AwaitPoint:
+    """The point without the notifications that have arrived."""
+    return AwaitPoint(
+        tuple(one for one in point.completions if known(CompletionId(one)) is Arrival.PENDING),
+        tuple(one for one in point.signals if known(SignalIndex(one)) is Arrival.PENDING),
+        tuple(one for one in point.named_signals if known(SignalName(one)) is Arrival.PENDING),
+        tuple(still_awaited(nested, known) for nested in point.nested),
+        point.combinator,
+    )
+
+
 def notifications(point: AwaitPoint) -> Iterator[NotificationId]:
     """All awaited notifications, in the order of the tree."""
     yield from _leaves(point)

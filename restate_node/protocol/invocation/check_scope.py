@@ -96,6 +96,13 @@ def successors(schema: Schema, source: str, wanted: Deployment | None) -> dict[s
     return {name: found for name, found in latest if found is not None and found.id != source}
 
 
+def names_in(deployments: Iterable[Deployment]) -> set[str]:
+    """All that a request may skip: `Order` and `Order/run`."""
+    services = [service for known in deployments for service in known.services.values()]
+    handlers = {f"{service.name}/{name}" for service in services for name in service.handlers}
+    return handlers | {service.name for service in services}
+
+
 def version_of(journal: Journal, code: Deployment) -> int:
     """The protocol version of the replay. An invocation keeps the one that it began with."""
     return journal.protocol_version or min(PROTOCOL_VERSION_MAX, code.protocol_version_max)

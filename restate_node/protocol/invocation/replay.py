@@ -1,20 +1,18 @@
-"""Decides whether code fits a journal, without letting it execute a step.
+"""Finds out what code does with a journal, without letting it execute a step.
 
-An SDK executes steps only after it has replayed all commands. So each journal that is sent ends
-with its Output or with a *fence*: a command that no handler issues. The SDK reports a mismatch
-there, with the index and the command that the code has issued instead.
+An SDK executes steps only after it has replayed all commands. So the first journal that is sent
+ends with its Output or with a *fence*: a command that no handler issues. The SDK reports a mismatch
+there, with the command that the code has issued instead, or reports that the code waits.
 
-    recorded   Input  Run a  →a  Run b            Input  Run a  →a  GetPromise
-    sent       Input  Run a  →a  FENCE            Input  Run a  →a  GetPromise  FENCE
-    fits if    the code issues Run b there        it reaches the fence, or waits …
-    then sent                                     Input  Run a  →a  FENCE
-    fits if                                       … and reaches this one
+    recorded     Input  Run a  →a  GetPromise
+    sent         Input  Run a  →a  GetPromise  FENCE     the code differs, goes on, ends, or waits
+    if it waits  Input  Run a  →a  GetPromise            the SDK suspends, and says for what
 
-A step without a result is never sent, because some SDKs execute it during the replay. Commands
-after it are not compared. An SDK does not say where the code has waited or raised, so the second
-journal shows whether that was after the last command.
+Where the second journal could let a step run, the fence takes the place of the last command. That
+shows only whether the code has waited or raised after all commands.
 
-Driven by `roles.admin.replay.replayer`, which passes `wire.replay_entries` as the codec.
+`endings` compares the result with what the invocation does now. Driven by
+`roles.admin.replay.replayer`, which passes `wire.replay_entries` as the codec.
 """
 
 from __future__ import annotations
@@ -22,36 +20,57 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Final, Protocol, TypeAlias
 
-from restate_node.protocol.invocation.own_steps import StepCodec
+from restate_node.protocol.invocation.endings import Ending, Goes, Raises
+from restate_node.protocol.invocation.own_steps import StepCodec, suspended_too_soon
 from restate_node.protocol.invocation.session import (
     AttemptEnded,
     AttemptFailed,
     AttemptSuspended,
     EntriesProposed,
 )
-from restate_node.types.execution.attempts import JOURNAL_MISMATCH, AttemptFailure
+from restate_node.types.execution.attempts import (
+    JOURNAL_MISMATCH,
+    PROTOCOL_VIOLATION,
+    AttemptFailure,
+)
 from restate_node.types.execution.failure_texts import differences
-from restate_node.types.execution.journal import Entry, MessageType, is_command
+from restate_node.types.execution.journal import Entry, MessageType, Step, is_command
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
+    Doubt,
     Journal,
     Misfit,
     MisfitCause,
     Verdict,
+    not_proven,
 )
 
 DETAIL_CHARACTERS_MAX: Final = 500
+GUARDS_MAX: Final = 32
+"""A journal without a fence has failures for so many further commands. While one task of a handler
+waits, another may issue a step before the SDK suspends, and a step with a result does not run.
+"""
+_EAGER_READS: Final = (
+    MessageType.GET_EAGER_STATE_COMMAND,
+    MessageType.GET_EAGER_STATE_KEYS_COMMAND,
+)
+_WAITS: Final = "the code waits for something that the journal does not have"
+_AFTER_OPEN_STEP: Final = not_proven(Doubt.OPEN_STEP, "a step without a result hides what follows")
 
 Answer: TypeAlias = EntriesProposed | AttemptSuspended | AttemptEnded | AttemptFailed
 """The first reaction of an SDK to a journal."""
-Replays: TypeAlias = Generator[Sequence[Entry], Answer, Verdict]
+Replays: TypeAlias = Generator[Sequence[Entry], Answer, Ending | Verdict]
 """Yields each journal to send, and receives the answer to it."""
 
 
 class ReplayCodec(StepCodec, Protocol):
-    """Creates the fence, and names commands for people."""
+    """Creates the entries that a check adds, and names commands for people."""
 
     def fence(self) -> Entry: ...
+
+    def failed_step(self, completion: int) -> Entry: ...
+
+    def completions(self, entry: Entry) -> tuple[int, ...]: ...
 
     def label(self, kind: int, name: str | None) -> str: ...
 
@@ -59,56 +78,90 @@ class ReplayCodec(StepCodec, Protocol):
 
 
 def has_progress(journal: Journal) -> bool:
-    """Whether the handler has recorded anything. If not, all code fits the journal."""
+    """Whether the handler has recorded anything. If not, only its input must fit."""
     return any(is_command(entry.kind) for entry in journal.entries[1:])
 
 
 class Replay:
-    """The check of one journal that `has_progress`. Its methods raise MalformedMessage."""
+    """The replays of one journal. Its methods raise MalformedMessage.
 
-    def __init__(self, journal: Journal, codec: ReplayCodec) -> None:
+    Some SDKs execute a step without a result during the replay. Unless `sends_open_steps`, the
+    journal is cut there.
+    """
+
+    def __init__(self, journal: Journal, codec: ReplayCodec, *, sends_open_steps: bool) -> None:
         self._journal = journal
         self._entries = journal.entries
         self._codec = codec
+        self._sends_open_steps = sends_open_steps
         self._commands = [at for at, entry in enumerate(self._entries) if is_command(entry.kind)]
         """The index of each command among the entries. SDKs count only commands."""
+        self._last = len(self._commands) - 1
+        self._open_steps = self._find_open_steps()
 
-    def verdict(self) -> Replays:
-        """Takes one replay or two."""
-        if (step := self._first_open_step()) is not None:
+    def ending(self) -> Replays:
+        """What the code does after the last entry, or a verdict that needs no comparison."""
+        step = min(self._open_steps, default=None)
+        is_in_last_step = step == self._last and self._journal.awaiting is None
+        if step is not None and (is_in_last_step or not self._sends_open_steps):
             answer = yield self._fenced(step)
             if (issued := _mismatch_at(step, answer)) and self._may_be_step(step, issued):
-                return None
-            return self._misfit(answer)
-        end = len(self._commands)
-        if self._command(end - 1).kind == MessageType.OUTPUT_COMMAND:
+                return None if is_in_last_step else _AFTER_OPEN_STEP
+            return self._misfit(answer, fence=step)
+        if self._command(self._last).kind == MessageType.OUTPUT_COMMAND:
             answer = yield self._entries
             return None if isinstance(answer, AttemptEnded) else self._misfit(answer)
-        answer = yield self._fenced(end)
-        if _mismatch_at(end, answer):
-            return None
+        return (yield from self._open_ending())
+
+    def _open_ending(self) -> Replays:
+        answer = yield self._fenced(self._last + 1)
+        if issued := _mismatch_at(self._last + 1, answer):
+            is_output = issued.related_command_type == MessageType.OUTPUT_COMMAND
+            return Goes.OUT if is_output else Goes.ON
         misfit = self._misfit(answer)
-        if self._is_harmless_at_the_end(misfit):
-            answer = yield self._fenced(end - 1)
-            return None if _mismatch_at(end - 1, answer) else misfit
-        return misfit
+        ending: Ending | Verdict
+        if isinstance(answer, AttemptSuspended):
+            ending = answer.point
+        elif self._awaits_open_step(answer):
+            ending, misfit = Goes.INTO_STEP, Misfit(MisfitCause.WAITS, _WAITS)
+        elif not isinstance(misfit, Misfit):
+            return misfit
+        elif misfit.cause is MisfitCause.RAISES and self._journal.awaiting is None and self._last:
+            ending = Raises(misfit)
+        elif misfit.cause is not MisfitCause.WAITS:
+            return misfit
+        elif self._open_steps and self._journal.awaiting is None:
+            ending = _AFTER_OPEN_STEP
+        else:
+            return (yield from self._wait())
+        if not self._last:
+            return ending
+        answer = yield self._fenced(self._last)
+        has_reached = _mismatch_at(self._last, answer) or _is_state_read_at_fence(answer)
+        return ending if has_reached else misfit
+
+    def _wait(self) -> Replays:
+        """The code waits, and has issued no further command. Its SDK says for what only if no
+        command is left.
+        """
+        answer = yield [*self._entries, *self._guards()]
+        if isinstance(answer, AttemptSuspended):
+            return answer.point
+        return self._misfit(answer) if isinstance(answer, AttemptFailed) else Goes.ON
 
     def _command(self, number: int) -> Entry:
         return self._entries[self._commands[number]]
 
-    def _first_open_step(self) -> int | None:
-        """The number of the first Run command without a result."""
+    def _find_open_steps(self) -> dict[int, Step]:
+        """The Run commands without a result, by their numbers."""
         codec = self._codec
         results = (entry for entry in self._entries if entry.kind == MessageType.RUN_COMPLETION)
         ended = set(map(codec.completion_of, results))
-        for number, at in enumerate(self._commands):
-            entry = self._entries[at]
-            if (
-                entry.kind == MessageType.RUN_COMMAND
-                and codec.step_of(entry).completion not in ended
-            ):
-                return number
-        return None
+        commands = enumerate(self._entries[at] for at in self._commands)
+        steps = (
+            (n, codec.step_of(one)) for n, one in commands if one.kind == MessageType.RUN_COMMAND
+        )
+        return {number: step for number, step in steps if step.completion not in ended}
 
     def _fenced(self, commands: int) -> list[Entry]:
         """The entries to replay: so many commands, all notifications in order, and the fence."""
@@ -116,39 +169,61 @@ class Replay:
         kept = (entry for at, entry in enumerate(self._entries) if at not in omitted)
         return [*kept, self._codec.fence()]
 
+    def _guards(self) -> list[Entry]:
+        """Results for the open steps, and for the next completion ids. An eager read takes an id
+        that its entry does not show.
+        """
+        following = 1
+        for at in reversed(self._commands):
+            if taken := self._codec.completions(self._entries[at]):
+                following += max(taken)
+                break
+            following += self._entries[at].kind in _EAGER_READS
+        ids = [step.completion for step in self._open_steps.values()]
+        return [*map(self._codec.failed_step, (*ids, *range(following, following + GUARDS_MAX)))]
+
     def _may_be_step(self, number: int, issued: AttemptFailure) -> bool:
         """Whether the code has issued this step, or the SDK does not say what it has issued."""
         kind, name = issued.related_command_type, issued.related_command_name or ""
         if kind == MessageType.RUN_COMMAND:
-            return name == self._codec.step_of(self._command(number)).name
+            return name == self._open_steps[number].name
         fence = self._codec.fence()
         return kind is None or self._codec.label(kind, name) == self._codec.label_of(fence)
 
-    def _is_harmless_at_the_end(self, verdict: Verdict) -> bool:
-        """Whether the handler only waits after its last command, or fails as it did before."""
-        cause = verdict.cause if isinstance(verdict, Misfit) else None
-        return cause is MisfitCause.WAITS or (
-            cause is MisfitCause.RAISES and self._journal.is_failing
+    def _awaits_open_step(self, answer: Answer) -> bool:
+        """A newer SDK reports that as a mismatch at the step itself, and an older one suspends."""
+        if not isinstance(answer, AttemptFailed):
+            return False
+        failure = answer.failure
+        named = failure.related_command_type, failure.related_command_name or ""
+        return any(
+            failure == suspended_too_soon(step)
+            or (_mismatch_at(number, answer) and named == (MessageType.RUN_COMMAND, step.name))
+            for number, step in self._open_steps.items()
         )
 
-    def _misfit(self, answer: Answer) -> Verdict:
-        waits = "the code waits for something that the journal does not have"
+    def _misfit(self, answer: Answer, fence: int | None = None) -> Verdict:
+        """`fence` is the number of the command that the fence has replaced."""
         if isinstance(answer, AttemptSuspended):
-            return Misfit(MisfitCause.WAITS, waits)
+            return Misfit(MisfitCause.WAITS, _WAITS)
         if not isinstance(answer, AttemptFailed):
             return EXPLICIT_RECOVERY  # It has passed the fence.
         failure, number = answer.failure, answer.failure.related_command_index
+        if _is_state_read_at_fence(answer):
+            text = "the SDK rejects an entry, and does not say which"
+            return not_proven(Doubt.WAIT, text, _detail(failure))
         if failure.code != JOURNAL_MISMATCH:
             return Misfit(MisfitCause.RAISES, "the code raises an error", detail=_detail(failure))
-        if number is None or number >= len(self._commands):
-            return Misfit(MisfitCause.WAITS, waits, detail=_detail(failure))
+        if number is None or number > self._last:
+            return Misfit(MisfitCause.WAITS, _WAITS, detail=_detail(failure))
         recorded = self._command(number)
         return Misfit(
             MisfitCause.DIFFERS,
             self._issued(failure, recorded),
             self._codec.label_of(recorded),
             self._commands[number],
-            "" if number == self._first_open_step() else _detail(failure),  # It names the fence.
+            "" if number == fence else _detail(failure),  # It names the fence.
+            step=number,
         )
 
     def _issued(self, failure: AttemptFailure, recorded: Entry) -> str:
@@ -168,6 +243,11 @@ def _mismatch_at(number: int, answer: Answer) -> AttemptFailure | None:
     if not isinstance(answer, AttemptFailed) or answer.failure.code != JOURNAL_MISMATCH:
         return None
     return answer.failure if answer.failure.related_command_index == number else None
+
+
+def _is_state_read_at_fence(answer: Answer) -> bool:
+    """The SDK for Java calls it a violation, without an index, if a read meets another command."""
+    return isinstance(answer, AttemptFailed) and answer.failure.code == PROTOCOL_VIOLATION
 
 
 def _detail(failure: AttemptFailure) -> str:

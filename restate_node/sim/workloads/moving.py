@@ -89,5 +89,5 @@ async def run(life: NodeLife, stage: Stage) -> None:
             book.wishes.append(Wish(SERVICE, "run", waits=False))
         source, to = life.rng.sample(list(RELEASES), 2)
         with suppress(CheckRefused, Unanswered):
-            await checks.move(source, MoveInvocations(to))
+            await checks.move_all(source, MoveInvocations(to))
         await pause(life.rng, PAUSE_SECONDS)

@@ -42,16 +42,21 @@ class CheckDeployment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     after: str | None = None
 
 
-class MoveInvocations(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to move invocations: without `to`, each to the latest deployment of its service."""
+class MoveInvocations(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A request to move invocations: without `to`, each to the latest deployment of its service.
+    `accept_unproven` also moves those whose misfit has a `doubt`.
+    """
 
     to: str | None = None
     skip: tuple[str, ...] = ()
     after: str | None = None
+    accept_unproven: bool = False
 
 
 class MisfitGroup(msgspec.Struct, frozen=True):
-    """Invocations of one handler that do not fit for one reason. `misfit` is that of the first."""
+    """Invocations of one handler that do not fit, or are not proven to, for one reason. `misfit` is
+    that of the first.
+    """
 
     handler: str
     subject: Subject
@@ -104,7 +109,7 @@ class CheckReport:
 
     def add_misfits(self, group: MisfitGroup) -> None:
         """The entry and the detail may differ within a group, as they do in a loop."""
-        reason = replace(group.misfit, entry=None, detail="")
+        reason = replace(group.misfit, entry=None, step=None, detail="")
         key = group.handler, group.subject, group.deployment, reason
         known = self._misfits.get(key) or replace(group, count=0, ids=[])
         known.ids.extend(group.ids)

@@ -1,6 +1,6 @@
 """Replays: a recorded journal is sent to code, to learn whether the code would accept it.
 
-    Journal ─▶ code ─▶ fits, or a Misfit
+    Journal ─▶ code ─▶ fits │ does not fit: a Misfit │ not proven: a Misfit that is not certain
 
 `protocol.invocation.replay` decides what is sent, and what the answers mean.
 """
@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.journal import AwaitPoint, Entry
 from restate_node.types.execution.targets import Target
 
 CHECK_HEADER: Final = "x-restate-replay-check"
@@ -38,6 +38,8 @@ class Journal(msgspec.Struct, frozen=True, array_like=True):
     """Its last attempt has failed, or the invocation has."""
     paused_by: str | None = None
     """The operator who has paused it, while it is paused."""
+    awaiting: AwaitPoint | None = None
+    """What it waits for after its last entry, if its partition knows that."""
 
 
 class MisfitCause(StrEnum):
@@ -53,6 +55,7 @@ class MisfitCause(StrEnum):
     VERSION = "version"
     """The SDK does not support the protocol version of the journal."""
     UNANSWERED = "unanswered"
+    """The service gave no answer, or none that decides: see `Doubt`."""
     TOO_LARGE = "too-large"
     BUSY = "busy"
     """It fits, but it cannot move while its handler works."""
@@ -61,6 +64,17 @@ class MisfitCause(StrEnum):
     def is_certain(self) -> bool:
         """Whether the cause proves that the invocation does not fit."""
         return self not in (MisfitCause.UNANSWERED, MisfitCause.TOO_LARGE, MisfitCause.BUSY)
+
+
+class Doubt(StrEnum):
+    """What a check could not prove, although it has found no difference. These are no causes of
+    their own, because `restatectl` 0.4.0 rejects a cause that it does not know.
+    """
+
+    OPEN_STEP = "open-step"
+    WAIT = "wait"
+    END = "end"
+    INPUT = "input"
 
 
 class Misfit(msgspec.Struct, frozen=True):
@@ -74,11 +88,20 @@ class Misfit(msgspec.Struct, frozen=True):
     """The index of the recorded entry, as in `sys_journal`."""
     detail: str = ""
     """The words of the SDK or of the connection."""
+    step: int | None = None
+    """The number of the recorded command, as in the errors of SDKs and on the page."""
+    doubt: str | None = None
+    """A `Doubt`, with the cause UNANSWERED."""
 
     def __str__(self) -> str:
         if self.recorded is None:
             return self.now
         return f"entry {self.entry} is {self.recorded}, but {self.now}"
+
+
+def not_proven(doubt: Doubt, now: str, detail: str = "") -> Misfit:
+    """The verdict for a journal that may fit."""
+    return Misfit(MisfitCause.UNANSWERED, now, detail=detail, doubt=doubt.value)
 
 
 class Skipped(msgspec.Struct, frozen=True):
@@ -89,5 +112,21 @@ class Skipped(msgspec.Struct, frozen=True):
 
 Verdict: TypeAlias = Misfit | Skipped | None
 """None: the journal fits."""
+
+
+class Fit(StrEnum):
+    """The three answers of a check."""
+
+    FITS = "fits"
+    DOES_NOT_FIT = "does not fit"
+    NOT_PROVEN = "not proven"
+
+    @staticmethod
+    def of(verdict: Verdict) -> Fit:
+        if verdict is None:
+            return Fit.FITS
+        is_certain = isinstance(verdict, Misfit) and verdict.cause.is_certain
+        return Fit.DOES_NOT_FIT if is_certain else Fit.NOT_PROVEN
+
 
 EXPLICIT_RECOVERY: Final = Skipped("it uses explicit recovery, which ignores journals")

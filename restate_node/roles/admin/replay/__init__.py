@@ -2,7 +2,7 @@
 
     checks     one page of a check or of a move
     stored     lists invocations, and reads their journals from the leaders
-    replayer   sends a journal to the code
+    replayer   sends a journal to the code, and gives the verdict
     misfits    pauses what changed code no longer fits
     uses       what needs each deployment
 

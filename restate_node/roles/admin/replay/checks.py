@@ -6,6 +6,9 @@
 A page ends after `PAGE_S` or `PAGE_INVOCATIONS_MAX`, with a `Position` that the client sends back.
 So memory does not grow with the number of invocations, and a client that stops ends the check.
 
+A page of a move lists the invocations that the next page moves. So a client that has lost an answer
+repeats the same batch, and still learns how many of it have moved.
+
 Drives `protocol.invocation.check_scope`.
 """
 
@@ -13,19 +16,21 @@ from __future__ import annotations
 
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.check_scope import (
     CheckScope,
+    names_in,
     scope_of_check,
     scope_of_move,
     successors,
@@ -70,19 +75,21 @@ from restate_node.wire.journal_files import encode_journal
 
 PAGE_S: Final = 1.0
 PAGE_INVOCATIONS_MAX: Final = 2000
+BATCH_INVOCATIONS: Final = 128
+"""A page of a move stops listing when it has so many."""
 REPLAYS_MAX: Final = 8
 """At once. The service may also be serving calls."""
 MOVE_PAUSES_S: Final = (0.05, 0.25)
 """Before an invocation that has changed is checked again."""
 _SCHEDULED: Final = STAGES[Stage.SCHEDULED].text
-_NOT_BEGUN: Final = (_SCHEDULED, STAGES[Stage.INBOXED].text)
 _SUBJECTS: Final[dict[str, Subject]] = {_SCHEDULED: "delayed", COMPLETED: "completed"}
 _BUSY: Final = Misfit(MisfitCause.BUSY, "its handler is working: move it later")
 _ENDED: Final = Skipped("it has ended")
 """Reports omit these."""
 
-WhenFit: TypeAlias = Callable[[Journal], Awaitable[Verdict]]
-"""Acts on an open invocation that fits, and returns its final verdict."""
+Act: TypeAlias = Callable[[Journal, Verdict], Awaitable[Verdict]]
+"""Gets each open invocation whose journal was read, and returns its final verdict."""
+Place = TypeVar("Place")
 
 
 class CheckRefused(Exception):
@@ -116,6 +123,13 @@ class Position(msgspec.Struct, array_like=True):
     notes: HandlerNotes = msgspec.field(default_factory=HandlerNotes)
 
 
+class _MovePosition(msgspec.Struct, array_like=True):
+    """Where a move continues: with this batch, and then with the list."""
+
+    batch: list[Listed] = []
+    listing: Position = msgspec.field(default_factory=Position)
+
+
 @dataclass(frozen=True, slots=True)
 class Checks:
     """All methods raise CheckRefused, DiscoveryFailed and Unanswered."""
@@ -127,23 +141,34 @@ class Checks:
     transport: ServiceTransport
     cluster_format: ClusterFormat
 
+    async def check_all(
+        self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
+    ) -> CheckPage:
+        """All pages of a check as one. It holds the id of each invocation that does not fit."""
+        return await _all_pages(lambda at: self.check(address, replace(wanted, after=at), act))
+
+    async def move_all(self, source: str, wanted: MoveInvocations) -> CheckPage:
+        """All pages of a move as one."""
+        return await _all_pages(lambda at: self.move(source, replace(wanted, after=at)))
+
     async def check(
-        self, address: DeploymentAddress, wanted: CheckDeployment, when_fit: WhenFit | None = None
+        self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
     ) -> CheckPage:
         """A page of the check against the code at the address."""
         self._require_format()
         source = None if wanted.source is None else self.deployment(wanted.source).id
-        position, code = _position(wanted.after), await discover(self.transport, address)
+        position, code = _position(wanted.after, Position), await discover(self.transport, address)
         scope = scope_of_check(self.schema.value, code, source, wanted.skip)
-        page = _Page(self, scope, position, when_fit)
+        page = _Page(self, scope, position, act)
         if wanted.after is None:
+            await self._require_names(wanted.skip, [code])
             await page.check_schedules()
         return await page.fill(wanted.completed)
 
     async def move(self, source: str, wanted: MoveInvocations) -> CheckPage:
         """A page of the move. The source may have been removed already."""
         self._require_format()
-        schema, position = self.schema.value, _position(wanted.after)
+        schema, position = self.schema.value, _position(wanted.after, _MovePosition)
         to = None if wanted.to is None else self.deployment(wanted.to)
         code = successors(schema, _checked_id(source), to)
         if not code:
@@ -152,11 +177,14 @@ class Checks:
                 text = f"{source} cannot move to itself: name another deployment"
             raise CheckRefused(HTTPStatus.CONFLICT, text)
         if source not in schema.deployments and wanted.after is None:
-            pins = {pinned for _, pinned in await self.stored.count_open()}
+            pins = {pinned for *_, pinned in await self.stored.count_open()}
             if source not in pins:
                 raise _unknown(source)
+        if wanted.after is None:
+            await self._require_names(wanted.skip, [])
         scope = scope_of_move(schema, source, code, wanted.skip)
-        return await _Page(self, scope, position, partial(self._pin, scope)).fill(completed_max=0)
+        pin = partial(self._pin, scope, wanted.accept_unproven)
+        return await _Page(self, scope, position.listing, pin).move(position.batch)
 
     async def export(self, text: str) -> bytes:
         """The line of a journal file for the invocation with this id."""
@@ -178,7 +206,24 @@ class Checks:
             raise _unknown(text)
         return found
 
-    async def _pin(self, scope: CheckScope, journal: Journal) -> Verdict:
+    async def _require_names(self, skip: Iterable[str], code: Iterable[Deployment]) -> None:
+        """Invocations and schedules may need a handler that no deployment has."""
+        unknown = set(skip) - names_in([*code, *self.schema.value.deployments.values()])
+        if unknown:
+            needed = [(service, handler) for service, handler, _ in await self.stored.count_open()]
+            targets = [view.target.split("/") async for view in self.schedules.all()]
+            for service, *_, handler in (*needed, *targets):
+                unknown -= {service, f"{service}/{handler}"}
+        if unknown:
+            text = f"cannot skip {min(unknown)!r}: there is no such service or handler"
+            raise CheckRefused(HTTPStatus.NOT_FOUND, f"{text}; write Order or Order/run")
+
+    async def _pin(
+        self, scope: CheckScope, accepts_doubt: bool, journal: Journal, verdict: Verdict
+    ) -> Verdict:
+        is_accepted = accepts_doubt and isinstance(verdict, Misfit) and verdict.doubt is not None
+        if verdict is not None and not is_accepted:
+            return verdict
         to = scope.code[journal.target.service].id
         change = Repinning(journal.invocation, journal.random_seed, len(journal.entries), to)
         done = await self.calls.call(
@@ -200,13 +245,13 @@ class _Page:
     """A page in the making."""
 
     def __init__(
-        self, checks: Checks, scope: CheckScope, position: Position, when_fit: WhenFit | None
+        self, checks: Checks, scope: CheckScope, position: Position, act: Act | None
     ) -> None:
         self._stored = checks.stored
         self._schedules = checks.schedules
         self._scope = scope
         self._position = position
-        self._when_fit = when_fit
+        self._act = act
         self._replayer = Replayer(checks.transport, position.notes)
         self._report = CheckReport()
 
@@ -230,9 +275,20 @@ class _Page:
             await self._check_all(listed)
             count += len(listed)
             if count >= PAGE_INVOCATIONS_MAX or loop.time() >= due_s:
-                position = msgspec.msgpack.encode(self._position)
-                return self._report.page(urlsafe_b64encode(position).decode())
+                return self._report.page(_text(self._position))
         return self._report.page()
+
+    async def move(self, batch: Sequence[Listed]) -> CheckPage:
+        """Move the batch, and list the next."""
+        await self._check_all(batch)
+        loop, following = asyncio.get_running_loop(), _MovePosition(listing=self._position)
+        due_s = loop.time() + PAGE_S
+        while (listed := await self._list(completed_max=0)) is not None:
+            following.batch += listed
+            if len(following.batch) >= BATCH_INVOCATIONS or loop.time() >= due_s:
+                break
+        is_last = listed is None and not following.batch
+        return self._report.page(None if is_last else _text(following))
 
     async def _list(self, completed_max: int) -> list[Listed] | None:
         """The next invocations, or None at the end. Advances the position."""
@@ -266,7 +322,7 @@ class _Page:
             async with task_group() as group:
                 for _ in listed[:REPLAYS_MAX]:
                     group.create_task(work())
-        except* Unanswered as failures:
+        except* (Unanswered, CheckRefused) as failures:
             raise failures.exceptions[0] from None
 
     async def _final_verdict(self, one: Listed) -> Verdict:
@@ -278,18 +334,26 @@ class _Page:
 
     async def _verdict(self, one: Listed) -> Verdict:
         obstacle = self._scope.obstacle(one.service, one.handler, one.service_type)
-        if obstacle is not None or one.status in _NOT_BEGUN:
+        if obstacle is not None:
             return obstacle
         try:
-            async with self._stored.journal(parse_id_text(one.id)) as journal:
-                if journal is None:
-                    return _ENDED
-                verdict = await self._replayer.verdict(journal, self._scope.code[one.service])
-                if verdict is None and self._when_fit is not None and one.status != COMPLETED:
-                    return await self._when_fit(journal)
-                return verdict
+            async with self._stored.journal(_invocation(one.id)) as journal:
+                return _ENDED if journal is None else await self._verdict_of(one, journal)
         except JournalTooLarge as error:
             return Misfit(MisfitCause.TOO_LARGE, str(error))
+
+    async def _verdict_of(self, one: Listed, journal: Journal) -> Verdict:
+        scope, target = self._scope, journal.target
+        if (target.service, target.handler) != (one.service, one.handler):
+            return _ENDED  # The client has changed the batch.
+        code = scope.code[one.service]
+        if scope.is_move and journal.deployment not in scope.sources:
+            return None if journal.deployment == code.id else _ENDED
+        own = scope.schema.deployments.get(scope.home_of(one.service, journal.deployment) or "")
+        verdict = await self._replayer.proof(journal, code, own)
+        if self._act is None or one.status == COMPLETED:
+            return verdict
+        return await self._act(journal, verdict)
 
     def _add(self, one: Listed, verdict: Verdict) -> None:
         report, name = self._report, f"{one.service}/{one.handler}"
@@ -305,11 +369,21 @@ class _Page:
             report.add_skipped(SkippedHandler(name, verdict.reason, 1))
 
 
-def _position(text: str | None) -> Position:
+async def _all_pages(page_after: Callable[[str | None], Awaitable[CheckPage]]) -> CheckPage:
+    report, after = CheckReport(), None
+    while True:
+        report.add(page := await page_after(after))
+        if (after := page.next) is None:
+            return report.page()
+
+
+def _text(position: Position | _MovePosition) -> str:
+    return urlsafe_b64encode(msgspec.msgpack.encode(position)).decode()
+
+
+def _position(text: str | None, shape: type[Place]) -> Place:
     try:
-        return (
-            msgspec.msgpack.decode(urlsafe_b64decode(text), type=Position) if text else Position()
-        )
+        return msgspec.msgpack.decode(urlsafe_b64decode(text), type=shape) if text else shape()
     except (*UNDECODABLE, ValueError):
         raise CheckRefused(HTTPStatus.BAD_REQUEST, "'after' is not the 'next' of a page") from None
 

@@ -1,7 +1,8 @@
 """Pauses the invocations that the code of their own deployment no longer fits.
 
 This is for code that changes at a fixed address, as during development. When a later change makes
-such an invocation fit again, it is resumed. One that an operator has paused stays paused.
+such an invocation fit again, it is resumed. One that an operator has paused stays paused. Those
+that are not proven to fit continue.
 """
 
 from __future__ import annotations
@@ -12,22 +13,25 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from restate_node.protocol.invocation.endings import OTHER_WAIT
 from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.replay.checks import Checks
 from restate_node.runtime.terminal import visible
-from restate_node.types.execution.invocations import parse_id_text
+from restate_node.types.execution.invocations import id_text, parse_id_text
 from restate_node.types.execution.replay_documents import (
     CheckDeployment,
     CheckReport,
     MisfitGroup,
     counted,
 )
-from restate_node.types.execution.replays import Journal, MisfitCause
+from restate_node.types.execution.replays import Doubt, Journal, Misfit, MisfitCause, Verdict
 from restate_node.types.messages.invocations import Control
 
 OPERATOR: Final = "replay check"
 """The name under which the records of invocations note these pauses."""
+OPERATOR_FOR_WAITS: Final = "replay check of a wait"
+"""A pause drops what the invocation has waited for, so no later check can tell that this fits."""
 IDS_MAX: Final = 3
 LINES_MAX: Final = 10
 PAUSES_AT_ONCE: Final = 32
@@ -40,36 +44,57 @@ async def pause_misfits(
     `program`. Raises as `Checks`.
     """
     address = address_of_deployment(checks.deployment(deployment))
-    report, wanted, resumed = CheckReport(), CheckDeployment(source=deployment), 0
+    report, wanted = CheckReport(), CheckDeployment(source=deployment)
+    resumed, held = 0, list[str]()
 
-    async def resume(journal: Journal) -> None:
+    async def resume(journal: Journal, verdict: Verdict) -> Verdict:
         nonlocal resumed
-        if journal.paused_by == OPERATOR:
+        doubt = verdict.doubt if isinstance(verdict, Misfit) else None
+        if journal.paused_by not in (OPERATOR, OPERATOR_FOR_WAITS) or not (
+            verdict is None or doubt
+        ):
+            return verdict
+        if doubt == Doubt.END or journal.paused_by == OPERATOR_FOR_WAITS:
+            held.append(id_text(journal.invocation))
+        else:
             await controls.control(ControlRequest(Control.RESUME, journal.invocation, by=OPERATOR))
             resumed += 1
+        return None
 
     while True:
         page = await checks.check(address, wanted, resume)
         for group in page.misfits:
             if group.subject == "open" and group.misfit.cause.is_certain:
-                await _pause(controls, group.ids)
+                by = OPERATOR_FOR_WAITS if group.misfit == OTHER_WAIT else OPERATOR
+                await _pause(controls, group.ids, by)
             report.add_misfits(replace(group, ids=group.ids[:IDS_MAX]))
         if page.next is None:
-            return _lines(report.page().misfits, resumed, program)
+            return _lines(report.page().misfits, resumed, held, program)
         wanted = replace(wanted, after=page.next)
 
 
-async def _pause(controls: InvocationControl, ids: Sequence[str]) -> None:
-    requests = [ControlRequest(Control.PAUSE, parse_id_text(one), by=OPERATOR) for one in ids]
+async def _pause(controls: InvocationControl, ids: Sequence[str], by: str) -> None:
+    requests = [ControlRequest(Control.PAUSE, parse_id_text(one), by=by) for one in ids]
     for start in range(0, len(requests), PAUSES_AT_ONCE):
         await asyncio.gather(*map(controls.control, requests[start : start + PAUSES_AT_ONCE]))
 
 
-def _lines(groups: Sequence[MisfitGroup], resumed: int, program: str) -> list[str]:
+def _lines(
+    found: Sequence[MisfitGroup], resumed: int, held: Sequence[str], program: str
+) -> list[str]:
+    groups = [group for group in found if group.misfit.doubt is None]
     lines = [visible(_line(group, program)) for group in groups[:LINES_MAX]]
     if len(groups) > LINES_MAX:
         more = counted(len(groups) - LINES_MAX, "more kind")
         lines.append(f"{more} of misfit: {program} deployments check {groups[0].deployment}")
+    if doubted := [group for group in found if group.misfit.doubt is not None]:
+        count = counted(sum(group.count for group in doubted), "invocation")
+        reasons = f"{program} deployments check {doubted[0].deployment}"
+        lines.append(f"not proven to fit, and not paused: {count}. For the reasons: {reasons}")
+    if held:
+        command = f"{program} invocations resume {' '.join(held[:IDS_MAX])}"
+        count = counted(len(held), "invocation")
+        lines.append(f"still paused: {count}. If the change is undone: {command}")
     if resumed:
         lines.append(f"resumed {counted(resumed, 'invocation')} that the code fits again")
     return lines

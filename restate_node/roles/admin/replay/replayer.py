@@ -6,14 +6,16 @@ The exchanges use connections of their own, so a service that hangs delays no ca
 A handler with explicit recovery ignores the journal and its fence, and manifests do not show that.
 So the first journal of each handler goes alone, and a new command ends the exchange and the check
 of that handler. The Python SDK reveals it without running the handler: with explicit recovery it
-reads all steps first, and closes the stream at an unreadable one.
+reads all steps first, and closes the stream at an unreadable one. Otherwise it never reads that
+step, which follows the fence.
 
-Drives `protocol.invocation.replay`.
+Drives `replay`, `endings` and `stored_input` of `protocol.invocation`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
@@ -23,6 +25,7 @@ from msgspec.structs import replace
 
 from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation.check_scope import obstacle_to_replay, version_of
+from restate_node.protocol.invocation.endings import Ending, Goes, by_record, compared
 from restate_node.protocol.invocation.replay import Answer, Replay, has_progress
 from restate_node.protocol.invocation.session import (
     AttemptFailed,
@@ -30,8 +33,9 @@ from restate_node.protocol.invocation.session import (
     EntriesProposed,
     Session,
 )
+from restate_node.protocol.invocation.stored_input import input_misfit
 from restate_node.runtime.services import Exchange, ExchangeBroken, ServiceError, ServiceTransport
-from restate_node.types.execution.attempts import ErrorCode, SessionBegin
+from restate_node.types.execution.attempts import AttemptFailure, ErrorCode, SessionBegin
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.replays import (
     CHECK_HEADER,
@@ -41,15 +45,17 @@ from restate_node.types.execution.replays import (
     MisfitCause,
     Verdict,
 )
-from restate_node.types.execution.schema import Deployment, Schema
+from restate_node.types.execution.schema import Deployment, InputRules, Schema
 from restate_node.types.ids import Version
-from restate_node.wire import replay_entries, service_control
+from restate_node.wire import replay_entries, service_commands, service_control
+from restate_node.wire.journal_files import has_hidden_header
 
 TIMEOUT_S: Final = 10.0
 SILENCES_MAX: Final = 2
 """After so many replays in a row without an answer, a handler gets no more."""
 PYTHON_SDK: Final = "restate-sdk-python"
-_NOT_OF_AN_SDK: Final = (ErrorCode.PROTOCOL_VIOLATION, ErrorCode.MESSAGE_TOO_LARGE)
+_ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
+"""These SDKs execute no step while a command is left to replay."""
 
 
 class NoAnswer(Exception):
@@ -61,7 +67,7 @@ class _ClosedAtOnce(NoAnswer):
 
 
 class HandlerNotes(msgspec.Struct):
-    """What a check has learned about the handlers so far, by `Service/handler`."""
+    """What a check has learned about the handlers so far, by `Service/handler` and deployment."""
 
     replays: dict[str, bool] = {}
     """False for explicit recovery."""
@@ -83,20 +89,66 @@ class Replayer:
         self._first = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._destinations: dict[tuple[str, int], Destination] = {}
 
-    async def verdict(self, journal: Journal, code: Deployment) -> Verdict:
-        """The code must have the handler of the journal."""
+    async def proof(self, journal: Journal, code: Deployment, own: Deployment | None) -> Verdict:
+        """Whether the code fits the journal. It must have the handler. `own` is the deployment on
+        which the invocation runs now. It gets the journal if the partition knows too little.
+        """
+        if own is not None and (own.uri == code.uri or _input_of(journal, own) is None):
+            own = None
         if not has_progress(journal):
+            rules = _input_of(journal, code)
+            assert rules is not None, "the code has the handler"
+            value, _ = service_commands.argument(journal.entries[0])
+            return input_misfit(value, rules, own and _input_of(journal, own))
+        new = await self._ending(journal, code)
+        if not isinstance(new, Ending):
+            return new
+        verdict = by_record(journal, new)
+        if verdict is None or own is None or (new is Goes.OUT and verdict.cause.is_certain):
+            return verdict
+        old = await self._ending(journal, own, f" on {own.id}")
+        return compared(old, new) if isinstance(old, Ending) else verdict
+
+    async def verdict(self, journal: Journal, code: Deployment) -> Verdict:
+        """The same for an exported journal in a test, which passes unless it is known not to fit.
+        Warns if a header that the export has hidden ends the replay.
+        """
+        found = await self.proof(journal, code, None)
+        if not isinstance(found, Misfit):
+            return found
+        if found.cause.is_certain and await self._meets_hidden_header(journal, code, found):
+            text = f"{journal.target} is not proven to fit, because the export hides a header"
+            warnings.warn(f"{text}: {found} ({found.detail})", stacklevel=1)
             return None
+        return None if found.doubt else found
+
+    async def _meets_hidden_header(self, journal: Journal, code: Deployment, found: Misfit) -> bool:
+        """Whether the code issues a call that has one, or stops at an input that has one."""
+        given = journal.entries[0]
+        if found.entry is not None and has_hidden_header(call := journal.entries[found.entry]):
+            kind = replay_entries.label(call.kind, None)
+            if found.now.startswith(f"the code issues another {kind}"):
+                return True
+        if not has_progress(journal) or not has_hidden_header(given):
+            return False
+        first = await self._ending(replace(journal, entries=(given,), awaiting=None), code)
+        return first is Goes.OUT or (
+            isinstance(first, Misfit) and first.cause is MisfitCause.RAISES
+        )
+
+    async def _ending(
+        self, journal: Journal, code: Deployment, place: str = ""
+    ) -> Ending | Verdict:
         if (obstacle := obstacle_to_replay(journal, code)) is not None:
             return obstacle
-        name = f"{journal.target.service}/{journal.target.handler}"
+        name = f"{journal.target.service}/{journal.target.handler}{place}"
         if name not in self._notes.replays:
             async with self._first[name]:
                 if name not in self._notes.replays:
                     return await self._noted(name, journal, code)
         return await self._noted(name, journal, code)
 
-    async def _noted(self, name: str, journal: Journal, code: Deployment) -> Verdict:
+    async def _noted(self, name: str, journal: Journal, code: Deployment) -> Ending | Verdict:
         notes, replays = self._notes, self._notes.replays.get(name)
         if replays is False:
             return EXPLICIT_RECOVERY
@@ -104,34 +156,44 @@ class Replayer:
             return _unanswered("not sent, because earlier replays of this handler got no answer")
         destination = self._destination(name, journal, code)
         try:
-            if replays is None and await self._shows_explicit_recovery(journal, destination):
-                verdict = EXPLICIT_RECOVERY
-            else:
-                verdict = await self._replay(journal, destination)
+            ending = await self._replay(journal, destination, is_first=replays is None)
         except NoAnswer as error:
             notes.silences[name] = notes.silences.get(name, 0) + 1
             return _unanswered(str(error))
         notes.silences.pop(name, None)
-        notes.replays[name] = notes.replays.get(name, True) and verdict != EXPLICIT_RECOVERY
-        return verdict
+        notes.replays[name] = notes.replays.get(name, True) and ending != EXPLICIT_RECOVERY
+        return ending
 
-    async def _shows_explicit_recovery(self, journal: Journal, destination: Destination) -> bool:
-        if not (destination.deployment.sdk_version or "").startswith(PYTHON_SDK):
-            return False
-        entries = journal.entries[0], replay_entries.unreadable_step()
+    async def _replay(
+        self, journal: Journal, to: Destination, *, is_first: bool
+    ) -> Ending | Verdict:
+        sdk = to.deployment.sdk_version or ""
+        replay = Replay(journal, replay_entries, sends_open_steps=sdk.startswith(_ON_SHARED_CORE))
+        replays = replay.ending()
+        ask = self._probe if is_first and sdk.startswith(PYTHON_SDK) else self._ask
+        answer = await ask(journal, next(replays), to)
+        if answer is None:
+            return EXPLICIT_RECOVERY
         try:
-            return isinstance(await self._ask(journal, entries, destination), EntriesProposed)
-        except _ClosedAtOnce:
-            return True
-
-    async def _replay(self, journal: Journal, destination: Destination) -> Verdict:
-        replays = Replay(journal, replay_entries).verdict()
-        try:
-            entries = next(replays)
             while True:
-                entries = replays.send(await self._ask(journal, entries, destination))
+                answer = await self._ask(journal, replays.send(answer), to)
         except StopIteration as end:
             return end.value
+
+    async def _probe(
+        self, journal: Journal, entries: Sequence[Entry], to: Destination
+    ) -> Answer | None:
+        """As `_ask`, but None if the handler uses explicit recovery."""
+        fence = replay_entries.fence()
+        is_fenced = entries[-1] == fence
+        fenced = entries if is_fenced else (entries[0], fence)
+        try:
+            answer = await self._ask(journal, (*fenced, replay_entries.unreadable_step()), to)
+        except _ClosedAtOnce:
+            return None
+        if isinstance(answer, EntriesProposed):
+            return None
+        return answer if is_fenced else await self._ask(journal, entries, to)
 
     async def _ask(self, journal: Journal, entries: Sequence[Entry], to: Destination) -> Answer:
         """One exchange. Raises NoAnswer."""
@@ -165,6 +227,13 @@ class Replayer:
         return self._destinations[name, version]
 
 
+def _input_of(journal: Journal, code: Deployment) -> InputRules | None:
+    """None if the code lacks the handler."""
+    service = code.services.get(journal.target.service)
+    handler = service and service.handlers.get(journal.target.handler)
+    return handler.input if handler else None
+
+
 def _beginning(journal: Journal, entries: Sequence[Entry], version: int) -> SessionBegin:
     """The start of a replay. It needs no state: the journal has all that the handler has read."""
     return SessionBegin(
@@ -196,18 +265,25 @@ async def _send(session: Session, exchange: Exchange, destination: Destination) 
 async def _first_answer(session: Session, exchange: Exchange) -> Answer:
     """The service's first answer. Raises NoAnswer."""
     is_empty, reason = True, "the service closed its stream without an answer"
+    is_of_an_sdk = (await exchange.response()).header("x-restate-server") is not None
     try:
         while data := await exchange.receive():
             is_empty = False
             for event in session.receive(data):
-                if isinstance(event, AttemptFailed) and event.failure.error_code in _NOT_OF_AN_SDK:
+                if isinstance(event, AttemptFailed) and _is_nonsense(event.failure, is_of_an_sdk):
                     raise NoAnswer(event.failure.message)
                 if not isinstance(event, Awaiting):
                     return event
     except ExchangeBroken as error:
         reason = str(error)
-    is_of_an_sdk = (await exchange.response()).header("x-restate-server") is not None
     raise _ClosedAtOnce(reason) if is_empty and is_of_an_sdk else NoAnswer(reason)
+
+
+def _is_nonsense(failure: AttemptFailure, is_of_an_sdk: bool) -> bool:
+    """An SDK may itself report a violation of the protocol: it means the fence."""
+    if failure.error_code is ErrorCode.PROTOCOL_VIOLATION:
+        return not is_of_an_sdk
+    return failure.error_code is ErrorCode.MESSAGE_TOO_LARGE
 
 
 def _unanswered(detail: str) -> Misfit:

@@ -32,8 +32,8 @@ ENTRY_BYTES: Final = 128
 """The memory of an entry besides its payload."""
 COMPLETED: Final = STAGES[Stage.COMPLETED].text
 _OPEN: Final = tuple(sorted({facts.text for facts in STAGES.values()} - {COMPLETED}))
-_COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id")
-_LISTED: Final = (*_COUNTED, "target_handler_name", "target_service_ty", "id", "created_at")
+_COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id", "target_handler_name")
+_LISTED: Final = (*_COUNTED, "target_service_ty", "id", "created_at")
 
 
 class JournalTooLarge(Exception):
@@ -87,17 +87,17 @@ class StoredInvocations:
                 found += map(Listed._make, page.rows)
         return sorted(found, key=lambda one: -one.created_at_ms)[:ROWS_MAX]
 
-    async def count_open(self) -> Counter[tuple[str, str | None]]:
-        """The number of open invocations for each service and pinned deployment."""
-        counts = Counter[tuple[str, str | None]]()
+    async def count_open(self) -> Counter[tuple[str, str, str | None]]:
+        """The number of open invocations for each service, handler and pinned deployment."""
+        counts = Counter[tuple[str, str, str | None]]()
         for partition in self.partitions:
             first = replace(_listing(partition, _OPEN), columns=_COUNTED, reading=Reading.COUNTED)
             request: ReadRows | None = first
             while request is not None:
                 page = await self._rows(request)
-                for status, service, pinned, *number in page.rows:
+                for status, service, pinned, handler, *number in page.rows:
                     if status != COMPLETED:
-                        counts[service, pinned] += number[0] if number else 1
+                        counts[service, handler, pinned] += number[0] if number else 1
                 following = replace(first, reading=Reading.BY_KEY, after=page.after)
                 request = None if page.after is None else following
         return counts

@@ -13,10 +13,12 @@ from restate_node.types.execution.schema import Deployment
 async def deployment_uses(checks: Checks) -> DeploymentUses:
     """What uses each deployment. Raises Unanswered."""
     schema = checks.schema.value
-    counts = await checks.stored.count_open()
-    pinned = Counter[str | None]()
-    for (_, deployment), count in counts.items():
-        pinned[deployment] += count
+    pinned, waiting = Counter[str](), Counter[str]()
+    for (service, _, deployment), count in (await checks.stored.count_open()).items():
+        if deployment is None:
+            waiting[service] += count
+        else:
+            pinned[deployment] += count
     views = checks.schedules.all()
     scheduled = Counter([one.target.split("/")[0] async for one in views if one.status != "ended"])
 
@@ -29,7 +31,7 @@ async def deployment_uses(checks: Checks) -> DeploymentUses:
             without_credentials(known.uri),
             latest,
             pinned[known.id],
-            waiting=sum(counts[name, None] for name in latest),
+            waiting=sum(waiting[name] for name in latest),
             schedules=sum(scheduled[name] for name in latest),
             removable=not latest and not pinned[known.id],
         )

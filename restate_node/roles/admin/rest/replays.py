@@ -84,7 +84,7 @@ class ReplayRoutes:
     async def move_invocations(self, request: Request) -> Response:
         """Pin the open invocations of a deployment to another one, if they fit its code."""
         wanted = await read(request, MoveInvocations)
-        audit(request, to=wanted.to)
+        audit(request, to=wanted.to, accept_unproven=wanted.accept_unproven or None)
         with _answering():
             page = await self._checks.move(request.path_params["deployment"], wanted)
         audit(request, moved=page.fit)

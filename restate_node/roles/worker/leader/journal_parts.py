@@ -4,26 +4,34 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.protocol.invocation.awaiting import is_runnable, still_awaited
 from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
-from restate_node.protocol.partition.journal_events import failure_of_pause, present_failure
+from restate_node.protocol.partition.journal_events import (
+    failure_of_pause,
+    last_transient_error,
+    present_failure,
+)
 from restate_node.protocol.partition.journal_table import read_entry
+from restate_node.protocol.partition.lifecycle import arrivals
 from restate_node.protocol.partition.operations import operations_of
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import TableReader
 from restate_node.protocol.partition.value_table import large_value_in
+from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.types.execution.invocations import Failure, RawInvocationId
-from restate_node.types.execution.journal import Entry
+from restate_node.types.execution.journal import AwaitPoint, Entry
 from restate_node.types.execution.replays import Journal
 from restate_node.types.messages.invocations import Control
 from restate_node.types.messages.journals import JournalPart, ReadJournal
+from restate_node.wire import journal_codec
 
 ENTRIES_MAX: Final = 256
 PART_BYTES: Final = 256 * 1024
 """A part ends with the entry that exceeds this size."""
 
 
-def read_part(tables: TableReader, request: ReadJournal) -> JournalPart:
-    """The entries from `request.start` on. Raises CorruptTable."""
+def read_part(tables: TableReader, request: ReadJournal, attempt: Attempt | None) -> JournalPart:
+    """The entries from `request.start` on. `attempt` is the running one. Raises CorruptTable."""
     invocation = request.invocation
     record = find_invocation(tables, invocation)
     if record is None or not record.entries:
@@ -49,9 +57,23 @@ def read_part(tables: TableReader, request: ReadJournal) -> JournalPart:
         record.limit_key,
         _is_failing(tables, invocation, record),
         _paused_by(record),
+        _awaited(tables, invocation, record, attempt),
     )
     large = (large_value_in(tables, entry.payload) for entry in entries)
     return JournalPart(journal, record.entries, tuple(filter(None, large)))
+
+
+def _awaited(
+    tables: TableReader,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    attempt: Attempt | None,
+) -> AwaitPoint | None:
+    point, entries_read = record.awaiting, record.entries_read
+    if attempt is not None and attempt.is_idle:
+        point, entries_read = attempt.awaiting, attempt.entries_read
+    known = arrivals(tables, journal_codec, invocation, entries_read)
+    return None if point is None or is_runnable(point, known) else still_awaited(point, known)
 
 
 def _is_failing(tables: TableReader, invocation: RawInvocationId, record: InvocationRecord) -> bool:
@@ -59,7 +81,9 @@ def _is_failing(tables: TableReader, invocation: RawInvocationId, record: Invoca
         case Stage.COMPLETED:
             return isinstance(record.outcome, Failure)
         case Stage.PAUSED:
-            return failure_of_pause(tables, invocation, record) is not None
+            before = record.with_(events=max(0, record.events - 1))
+            failure = failure_of_pause(tables, invocation, record)
+            return (failure or last_transient_error(tables, invocation, before)) is not None
         case Stage.INVOKED | Stage.READY:
             return present_failure(tables, invocation, record) is not None
         case _:

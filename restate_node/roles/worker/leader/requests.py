@@ -330,7 +330,8 @@ class LeaderRequests:
 
     def read_journal(self, request: ReadJournal, reply: Reply) -> None:
         """Read a part of a journal."""
-        reply(read_part(self._store, request))
+        run = self._invoker.find(request.invocation)
+        reply(read_part(self._store, request, None if run is None else run.attempt))
 
     def move(self, request: MoveInvocation, reply: Reply) -> None:
         """Write a change of the deployment; reply when it is applied. Raises RpcFailure.

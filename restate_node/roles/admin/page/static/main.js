@@ -17,7 +17,7 @@ import { Poller } from "./poller.js";
 import { health } from "./problems.js";
 import { loadSession, serviceNamed, session } from "./session.js";
 import { keep, recall } from "./storage.js";
-import { checkView } from "./views/check.js";
+import { checkView, moveView } from "./views/check.js";
 import { clusterView } from "./views/cluster.js";
 import { flowView } from "./views/flow.js";
 import { invocationView } from "./views/invocation.js";
@@ -43,6 +43,7 @@ const SECTIONS = [
   { path: "cluster", label: "Cluster", list: clusterView },
   { path: "sql", label: "SQL", list: sqlView },
   { path: "check", list: checkView },
+  { path: "move", list: moveView },
   { path: "register", list: registerView },
   { path: "schedule-form", list: scheduleForm },
 ];

@@ -1,4 +1,5 @@
 // Replays the open invocations of a deployment against other code, and lists those that it breaks.
+// A move does the same, and pins those that fit to the newer code.
 
 import { toInvocation, toSchedule } from "../address.js";
 import { request } from "../api.js";
@@ -23,22 +24,18 @@ import { addressOf } from "./services.js";
 
 const GROUPS_MAX = 100;
 const IDS_MAX = 5;
+const UNPROVEN = ["unanswered", "too-large", "busy"];
 const NOUNS = { open: "open invocation", delayed: "delayed call", schedule: "schedule" };
 
 /** A link from elsewhere only fills the field. It must not make the node call an address. */
 export function checkView({ from, address = "" }) {
-  const [form, openedAt] = [{ address }, location.hash];
+  const form = { address };
   let report = null;
 
   const checking = task(async () => {
     const body = { ...placeOf(form), from, use_http_11: form.use_http_11 || null };
-    report = { fit: 0, misfits: new Map(), skipped: new Map(), isComplete: false };
-    while (!report.isComplete && location.hash === openedAt) {
-      const page = await request("POST", "deployments/check", body);
-      add(report, page);
-      body.after = page.next;
-      redraw();
-    }
+    report = emptyReport();
+    await fill(report, "deployments/check", body);
   });
 
   const fields = () =>
@@ -62,13 +59,55 @@ export function checkView({ from, address = "" }) {
       failure(checking.error),
     );
 
-  const source = () => (deploymentOf(from) ? addressOf(deploymentOf(from)) : from);
   const render = () => [
-    heading("Check new code", `Against the open invocations of ${source() ?? "its services"}`),
+    heading("Check new code", `Against the open invocations of ${nameOf(from) ?? "its services"}`),
     may("admin") ? fields() : notice("quiet", "You may not check code here."),
-    report && !checking.error && result(report),
+    report && !checking.error && result(report, "fit", "Checked", "Checking"),
   ];
   return { title: "Check new code", render };
+}
+
+/** Moves the open invocations of a replaced deployment to the newest one of each service. */
+export function moveView({ from }) {
+  const form = {};
+  let report = null;
+
+  const moving = task(async () => {
+    const body = { accept_unproven: !!form.acceptsUnproven };
+    report = emptyReport();
+    await fill(report, `deployments/${encodeURIComponent(from)}/move`, body);
+  });
+
+  const fields = () =>
+    h(
+      "form.card.body.stack",
+      { onsubmit: moving.run },
+      h("p", "Each invocation that is proven to fit the newest code of its service moves there."),
+      checkbox("Also move those that are not proven to fit", form, "acceptsUnproven"),
+      h(".actions", submit("Move", moving)),
+      failure(moving.error),
+    );
+
+  const render = () => [
+    heading("Move open invocations", `From ${nameOf(from)}`),
+    may("operate") ? fields() : notice("quiet", "You may not move invocations here."),
+    report && result(report, "moved", "Done", moving.error ? "Interrupted" : "Moving"),
+  ];
+  return { title: "Move open invocations", render };
+}
+
+const nameOf = (id) => (deploymentOf(id) ? addressOf(deploymentOf(id)) : id);
+const emptyReport = () => ({ fit: 0, misfits: new Map(), skipped: new Map(), isComplete: false });
+
+/** Asks for one page after the other, while the user stays. */
+async function fill(report, path, body) {
+  const openedAt = location.hash;
+  while (!report.isComplete && location.hash === openedAt) {
+    const page = await request("POST", path, body);
+    add(report, page);
+    body.after = page.next;
+    redraw();
+  }
 }
 
 /** Groups as `CheckReport` does, but keeps only the ids that the view shows. */
@@ -88,30 +127,44 @@ function add(report, { fit, misfits, skipped, next }) {
   }
 }
 
-function result({ fit, misfits, skipped, isComplete }) {
+function result({ fit, misfits, skipped, isComplete }, verb, done, doing) {
   const groups = [...misfits.values()].sort((one, other) => other.count - one.count);
   const others = sum(groups.map((group) => group.count));
-  const totals = `${number(fit)} fit, ${number(others)} do not`;
+  const unproven = sum(groups.filter(isUnproven).map((group) => group.count));
+  const totals = [
+    `${number(fit)} ${verb}`,
+    `${number(others - unproven)} ${verb === "fit" ? "do not" : "do not fit"}`,
+    ...(unproven ? [`${number(unproven)} not proven`] : []),
+  ].join(", ");
+  const tone = others > unproven ? "bad" : unproven ? "warn" : "good";
   return [
     isComplete
-      ? notice(others ? "bad" : "good", `Checked: ${totals}.`)
-      : notice("quiet", `Checking: ${totals} so far.`),
+      ? notice(tone, `${done}: ${totals}.`)
+      : notice("quiet", `${doing}: ${totals} so far.`),
     [...skipped.values()].map((one) =>
       notice("warn", `${one.handler}: skipped ${count(one.count, "invocation")}: ${one.reason}.`),
     ),
     others > 0 &&
       card(
-        "What does not fit",
+        unproven ? "What does not fit, or is not proven" : "What does not fit",
         groups.length > GROUPS_MAX && `${GROUPS_MAX} of ${groups.length} groups`,
         table(groups.slice(0, GROUPS_MAX), COLUMNS, ({ key }) => key),
       ),
   ];
 }
 
-const reason = ({ misfit: { entry, recorded, now, detail } }) => [
-  recorded ? `entry ${entry} is ${recorded}, but ${now}` : now,
-  detail && h("p", muted(detail)),
-];
+const isUnproven = ({ misfit }) => UNPROVEN.includes(misfit.cause);
+
+/** The step has the number that the timeline and the SDK give it. Nodes of 0.4.0 send none. */
+function reason(group) {
+  const { step, entry, recorded, now, detail } = group.misfit;
+  const place = step ? `step ${step}` : `entry ${entry}`;
+  return [
+    isUnproven(group) && "not proven: ",
+    recorded ? `${place} is ${recorded}, but ${now}` : now,
+    detail && h("p", muted(detail)),
+  ];
+}
 
 const examples = ({ subject, ids }) =>
   h(

@@ -5,7 +5,7 @@ import { to, toService } from "../address.js";
 import { query, request, sql } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { count } from "../format.js";
+import { count, number } from "../format.js";
 import { may, session } from "../session.js";
 import {
   badge,
@@ -30,11 +30,14 @@ const servedBy = ({ id }) => session.services.filter((service) => service.deploy
 
 export function servicesView() {
   const form = { text: "" };
-  let stuck = [];
+  let [stuck, pinned] = [[], new Map()];
 
   async function load() {
     stuck = await query(sql`select status, count(*) as amount from sys_invocation
       where status in ('backing-off', 'paused') group by status order by status`);
+    const rows = await query(sql`select pinned_deployment_id, count(*) as amount from sys_invocation
+      where status in ${UNFINISHED} group by pinned_deployment_id`);
+    pinned = new Map(rows.map((row) => [row.pinned_deployment_id, row.amount]));
   }
 
   function listed(title, rows, columns, textOf) {
@@ -49,6 +52,7 @@ export function servicesView() {
 
   function render() {
     const { services, deployments } = session;
+    const withOpen = (one) => ({ ...one, open: pinned.get(one.id) ?? 0 });
     return [
       heading(
         "Services",
@@ -60,7 +64,7 @@ export function servicesView() {
       deployments.length
         ? [
             listed("Services", services, SERVICE_COLUMNS, ({ name }) => name),
-            listed("Deployments", deployments.toReversed(), DEPLOYMENT_COLUMNS, (one) =>
+            listed("Deployments", deployments.map(withOpen).toReversed(), DEPLOYMENT_COLUMNS, (one) =>
               [one.id, addressOf(one), ...one.services.map(({ name }) => name)].join(" "),
             ),
           ]
@@ -110,6 +114,7 @@ const DEPLOYMENT_COLUMNS = [
     "Status",
     (one) => (servedBy(one).length ? badge("good", "Newest") : badge("quiet", "Replaced")),
   ],
+  ["Open", ({ open }) => number(open)],
   ["Registered", (one) => moment(one.created_at)],
   [
     "Actions",
@@ -119,6 +124,10 @@ const DEPLOYMENT_COLUMNS = [
         h("a.button.small", { href: to("invocations", { deployment: one.id }) }, "Invocations"),
         may("admin") &&
           h("a.button.small", { href: to("check", { from: one.id }) }, "Check new code"),
+        may("operate") &&
+          one.open > 0 &&
+          servedBy(one).length < one.services.length &&
+          h("a.button.small", { href: to("move", { from: one.id }) }, "Move…"),
         may("admin") && button("Remove…", () => confirmRemoval(one), { class: "small" }),
       ),
     "wide",

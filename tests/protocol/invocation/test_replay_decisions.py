@@ -1,0 +1,74 @@
+"""Stored inputs against schemas, and replays with SDKs that do not run here."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from restate_node.protocol.invocation.replay import Answer, Replay
+from restate_node.protocol.invocation.session import AttemptFailed, AttemptSuspended
+from restate_node.protocol.invocation.stored_input import input_misfit
+from restate_node.types.execution.attempts import AttemptFailure
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.execution.replays import Fit, Journal
+from restate_node.types.execution.schema import Body, ContentPattern, InputRules, NoBody
+from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.wire import replay_entries, service_commands
+from restate_node.wire.pb import service_protocol_pb2 as pb
+
+ITEM = {"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}}}
+ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/Item"}}
+
+
+@pytest.mark.parametrize(
+    ("schema", "value", "expected"),
+    [
+        (ITEMS, b'[{"id": 1, "more": 2}]', Fit.FITS),
+        (ITEMS, b'[{"id": 1}, {}]', Fit.DOES_NOT_FIT),
+        (ITEMS, b'[{"id": "1"}]', Fit.NOT_PROVEN),
+        (ITEMS, b"\xff", Fit.NOT_PROVEN),
+        (ITEMS, b"", Fit.FITS),
+        (ITEM | {"additionalProperties": False}, b'{"id": 1, "more": 2}', Fit.NOT_PROVEN),
+        ({"anyOf": [ITEM, {"type": "null"}]}, b"null", Fit.FITS),
+        ({"type": "integer", "minimum": 2}, b"1", Fit.NOT_PROVEN),
+        ({"type": "string", "format": "date"}, b'"a"', Fit.NOT_PROVEN),
+        ({"$defs": {"A": {"$ref": "#/$defs/A"}}, "$ref": "#/$defs/A"}, b"1", Fit.NOT_PROVEN),
+        ({"type": 7}, b"1", Fit.NOT_PROVEN),
+        (None, b"1", Fit.NOT_PROVEN),
+    ],
+)
+def test_inputs(schema: Any, value: bytes, expected: Fit) -> None:
+    """Goal: only a tested rule proves, and only a missing field disproves. Method: a table."""
+    rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
+    assert Fit.of(input_misfit(value, rules, None)) is expected
+
+
+def ending(commands: list[Entry], *answers: Answer) -> Any:
+    entries = service_commands.input(b"", ()), *commands
+    target = Target(TargetKind.SERVICE, "A", "b")
+    journal = Journal(RawInvocationId(bytes(24)), target, 0, entries)
+    replays = Replay(journal, replay_entries, sends_open_steps=False).ending()
+    next(replays)
+    with pytest.raises(StopIteration) as end:
+        for answer in answers:
+            replays.send(answer)
+    return end.value.value
+
+
+def test_java_reads_state_at_the_fence() -> None:
+    """Goal: its violation without an index counts as reaching the fence. Method: a transcript."""
+    read = Entry(MessageType.GET_EAGER_STATE_COMMAND, b"")
+    point = AwaitPoint(signals=(17,))
+    assert ending([read], AttemptSuspended(point), AttemptFailed(AttemptFailure(571, ""))) == point
+
+
+def test_a_journal_that_is_cut_is_not_proven() -> None:
+    """Goal: commands after an open step never fit unseen. Method: an SDK that gets no such step."""
+    step = Entry(MessageType.RUN_COMMAND, pb.RunCommandMessage(name="a").SerializeToString())
+    issued = AttemptFailed(AttemptFailure(570, "", related_command_index=1))
+    assert ending([step], issued) is None
+    assert (
+        ending([step, Entry(MessageType.CLEAR_ALL_STATE_COMMAND, b"")], issued).doubt == "open-step"
+    )
