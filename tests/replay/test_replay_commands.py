@@ -6,9 +6,11 @@ import json
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
+import restate
 
 from tests.access.guarded_node import wait_for_line
 from tests.page import shop
@@ -114,6 +116,38 @@ def test_the_way_back(node: NodeProcess) -> None:
     eventually(lambda: node.ctl("deployments", "move", bad).code == 0, WITHIN_S, "moved", [node])
     uses = {one["id"]: one for one in node.ctl_json("deployments", "list")["deployments"]}
     assert (uses[good]["pinned"], uses[bad]["removable"]) == (1, True)
+
+
+account = restate.VirtualObject("Account")
+
+
+def decline() -> None:
+    raise restate.TerminalError("the bank declined")
+
+
+@account.handler()
+async def pay(ctx: restate.ObjectContext) -> None:
+    await ctx.run_typed("reserve", lambda: None)
+    await ctx.run_typed("charge", decline)
+
+
+@account.handler()
+async def hold(ctx: restate.ObjectContext) -> None:
+    await ctx.sleep(timedelta(hours=1))
+
+
+def test_a_queued_restart_moves(node: NodeProcess) -> None:
+    """Goal: a move leaves nothing that it counts. Method: a restart that waits for its key."""
+    shop.register(node, serve_here(account))
+    old = node.ctl_json("deployments", "list")["deployments"][-1]["id"]
+    failed = send(node, "Account/ada/pay")
+    http(f"{node.ingress}/restate/invocation/{failed}/attach", timeout_s=WITHIN_S)
+    send(node, "Account/ada/hold")
+    node.ctl_json("invocations", "restart", failed, "--from", "charge", "--yes")
+    shop.register(node, serve_here(account))
+    eventually(lambda: node.ctl("deployments", "move", old).code == 0, WITHIN_S, "moved", [node])
+    *_, before, after = node.ctl_json("deployments", "list")["deployments"]
+    assert (before["pinned"], after["pinned"] + after["waiting"]) == (0, 2)
 
 
 def test_a_deployment_gets_a_new_address(node: NodeProcess) -> None:
