@@ -22,7 +22,7 @@ KINDS = (*WAITS, "ask", "ask", "set", "get", "race", "race", "all", "all", "fail
 
 
 class Operation(NamedTuple):
-    """`ask` mails an awakeable, and `answer` waits for it. Nobody learns the id of a `spare`."""
+    """`ask` mails an awakeable, and `answer` waits for it. A `spare` is never mailed."""
 
     kind: str
     name: str

@@ -89,7 +89,7 @@ _ENDED: Final = Skipped("it has ended")
 
 Act: TypeAlias = Callable[[Journal, Verdict], Awaitable[Verdict]]
 """Gets each open invocation whose journal was read, and returns its final verdict."""
-Place = TypeVar("Place")
+Cursor = TypeVar("Cursor")
 
 
 class CheckRefused(Exception):
@@ -381,7 +381,7 @@ def _text(position: Position | _MovePosition) -> str:
     return urlsafe_b64encode(msgspec.msgpack.encode(position)).decode()
 
 
-def _position(text: str | None, shape: type[Place]) -> Place:
+def _position(text: str | None, shape: type[Cursor]) -> Cursor:
     try:
         return msgspec.msgpack.decode(urlsafe_b64decode(text), type=shape) if text else shape()
     except (*UNDECODABLE, ValueError):

@@ -137,11 +137,11 @@ class Replayer:
         )
 
     async def _ending(
-        self, journal: Journal, code: Deployment, place: str = ""
+        self, journal: Journal, code: Deployment, suffix: str = ""
     ) -> Ending | Verdict:
         if (obstacle := obstacle_to_replay(journal, code)) is not None:
             return obstacle
-        name = f"{journal.target.service}/{journal.target.handler}{place}"
+        name = f"{journal.target.service}/{journal.target.handler}{suffix}"
         if name not in self._notes.replays:
             async with self._first[name]:
                 if name not in self._notes.replays:

@@ -26,16 +26,16 @@ class NoApplication(Exception):
 class Target(NamedTuple):
     """Where an application is."""
 
-    place: str
+    module: str
     """The name of a module, or a path with a slash."""
     name: str
 
     def __str__(self) -> str:
-        return f"{self.place}:{self.name}"
+        return f"{self.module}:{self.name}"
 
     @property
     def file(self) -> Path | None:
-        return Path(self.place) if "/" in self.place else None
+        return Path(self.module) if "/" in self.module else None
 
 
 def parse_target(text: str) -> Target:
@@ -51,15 +51,15 @@ def load_application(target: Target) -> Any:
     sys.path[:0] = map(str, roots)
     if target.file is not None:
         module = _from_file(target.file.absolute())
-    elif target.place == "__main__":
+    elif target.module == "__main__":
         files = [root / "__main__.py" for root in roots]
         module = _from_file(next(filter(Path.is_file, files), files[0]))
     else:
-        module = _imported(target.place)
+        module = _imported(target.module)
     application = getattr(module, target.name, None)
     if not callable(application):
         line = f"`{target.name} = restate.app([...])`"
-        raise NoApplication(f"{target} is no application: write {line} in {target.place}")
+        raise NoApplication(f"{target} is no application: write {line} in {target.module}")
     return application
 
 
