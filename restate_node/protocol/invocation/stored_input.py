@@ -58,7 +58,7 @@ class _Match(IntEnum):
     LACKS_FIELD = 3
 
 
-class _Finding(NamedTuple):
+class _Judged(NamedTuple):
     match: _Match
     field: str = ""
 
@@ -87,27 +87,27 @@ class _Comparison:
         self._root = root
         self._left = COMPARISONS_MAX
 
-    def of_document(self, text: bytes) -> _Finding:
+    def of_document(self, text: bytes) -> _Judged:
         if len(text) > INPUT_BYTES_MAX:
-            return _Finding(_Match.UNKNOWN)
+            return _Judged(_Match.UNKNOWN)
         try:
             return self._of(msgspec.json.decode(text), self._root)
         except (*UNDECODABLE, TypeError, LookupError, AttributeError, OverflowError):
-            return _Finding(_Match.UNKNOWN)  # No JSON, a malformed schema, or too much work.
+            return _Judged(_Match.UNKNOWN)  # No JSON, a malformed schema, or too much work.
 
-    def _of(self, value: Any, schema: Any) -> _Finding:
+    def _of(self, value: Any, schema: Any) -> _Judged:
         self._left -= 1
         if self._left < 0:
             raise OverflowError
         if isinstance(
             schema, bool
         ):  # The SDK for Python writes true for types that it cannot tell.
-            return _Finding(_Match.UNKNOWN if schema else _Match.NO)
+            return _Judged(_Match.UNKNOWN if schema else _Match.NO)
         rules = (word for word in schema if word not in _NOTES)
         found = (one for word in rules for one in self._by_rule(value, word, schema))
-        return max(found, default=_Finding(_Match.YES))
+        return max(found, default=_Judged(_Match.YES))
 
-    def _by_rule(self, value: Any, word: str, schema: Any) -> Iterator[_Finding]:
+    def _by_rule(self, value: Any, word: str, schema: Any) -> Iterator[_Judged]:
         rule: Any = schema[word]
         kind: type = value.__class__
         fields: Any = value if kind is dict else {}
@@ -117,7 +117,7 @@ class _Comparison:
                 yield _holds(any(kind in _TYPES[name] for name in names))
             case "required":
                 missing = (name for name in rule if kind is dict and name not in fields)
-                yield from (_Finding(_Match.LACKS_FIELD, name) for name in missing)
+                yield from (_Judged(_Match.LACKS_FIELD, name) for name in missing)
             case "properties":
                 yield from (self._of(fields[name], rule[name]) for name in rule if name in fields)
             case "additionalProperties":
@@ -133,8 +133,8 @@ class _Comparison:
                 yield self._of(value, self._root[table][name])
             case _:
                 test = _TESTS.get(word)
-                yield _Finding(_Match.UNKNOWN) if test is None else _holds(test(value, rule))
+                yield _Judged(_Match.UNKNOWN) if test is None else _holds(test(value, rule))
 
 
-def _holds(is_so: bool) -> _Finding:
-    return _Finding(_Match.YES if is_so else _Match.NO)
+def _holds(is_so: bool) -> _Judged:
+    return _Judged(_Match.YES if is_so else _Match.NO)

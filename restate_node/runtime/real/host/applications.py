@@ -23,7 +23,7 @@ class NoApplication(Exception):
     """The text names no application. The message is one line that says what to change."""
 
 
-class Target(NamedTuple):
+class NamedApplication(NamedTuple):
     """Where an application is."""
 
     module: str
@@ -38,14 +38,14 @@ class Target(NamedTuple):
         return Path(self.module) if "/" in self.module else None
 
 
-def parse_target(text: str) -> Target:
+def parse_target(text: str) -> NamedApplication:
     """Raises NoApplication."""
     if (found := _TARGET.fullmatch(text)) is None:
         raise NoApplication(f"{text!r} is no module or file, such as shop:app or src/shop.py:app")
-    return Target(found[1] or found[2], found[3] or "app")
+    return NamedApplication(found[1] or found[2], found[3] or "app")
 
 
-def load_application(target: Target) -> Any:
+def load_application(target: NamedApplication) -> Any:
     """Changes `sys.path`. Raises NoApplication, and what the user's module raises."""
     roots = [root for root in (Path.cwd(), Path.cwd() / "src") if root.is_dir()]
     sys.path[:0] = map(str, roots)
