@@ -71,7 +71,9 @@ class Agency:
             "book": self._book,
             "release": self._release,
         }
-        paths = {f"{SERVICE}/{name}": partial(self._run, one) for name, one in handlers.items()}
+        paths: dict[str, Handler] = {
+            f"{SERVICE}/{name}": partial(self._run, one) for name, one in handlers.items()
+        }
         services.serve(TRIPS, served(paths, self._broken))
 
     async def _run(self, handler: Handler, ctx: Conversation) -> bytes:

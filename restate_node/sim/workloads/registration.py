@@ -58,6 +58,9 @@ _PROGRAMS: Final = {
     "Signup": {"run": RUN, "confirm": BESIDE},
 }
 _ORDERS: Final = {"Order": {"run": RUN}, "Alerts": {"failed": EXCLUSIVE}}
+_TRIPS: Final = {
+    "Trip": {"buy": SHARED, "pay": SHARED, "plan": SHARED, "book": SHARED, "release": SHARED}
+}
 _RETRY: Final = RetryOverrides(
     initial_interval_ms=50,
     exponentiation_factor=2.0,
@@ -87,9 +90,8 @@ def schema(load: Load) -> Schema:
     if load.has_failures:
         deployments.append(_orders())
     if load.has_batches:
-        trip = {"Trip": dict.fromkeys(("buy", "pay", "plan", "book", "release"), SHARED)}
         kept = replace(_OVERRIDES, journal_retention_ms=TRIPS_KEPT_MS)
-        deployments.append(deployment_of("dp_trips", TRIPS, programs, trip, kept))
+        deployments.append(deployment_of("dp_trips", TRIPS, programs, _TRIPS, kept))
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
 
 
