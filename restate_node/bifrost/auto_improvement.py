@@ -5,6 +5,9 @@ its own node sequences the log. A change of nodes, storage states or the default
 a round at once; otherwise a round starts every few seconds. One round changes at most a third of
 the logs, so that a change of the cluster does not interrupt all appends together. `events` keeps
 the changes that were made.
+
+While nothing else changes, the writers also even out the logs of the log servers
+(`protocol.log.balance`). Together they move about one log in a round.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import structlog
 from restate_node.bifrost.errors import CannotReconfigure, LogUnavailable, UnknownLog
 from restate_node.bifrost.log import Bifrost, SegmentRequest
 from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.protocol.log.balance import next_move, writer_count
 from restate_node.protocol.log.placement import ReconfigureLog, judge_log
 from restate_node.protocol.log.reasons import log_alternatives, log_inputs
 from restate_node.runtime.watch import Watch, first_change, revisions
@@ -76,10 +80,26 @@ class AutoImprovement:
         """Run until cancelled. Cancellation during a reconfiguration is safe: the next appender
         resumes it.
         """
+        quiet_rounds = 0
         while True:
             inputs = self._inputs()
             if await self._round() or await self._changed(inputs):
+                quiet_rounds = 0
                 await asyncio.sleep(SETTLE_S * self._rng.uniform(0.5, 1.5))
+            elif (quiet_rounds := quiet_rounds + 1) >= writer_count(self._metadata.logs.value):
+                quiet_rounds = 0
+                await self._balance()
+
+    async def _balance(self) -> None:
+        """Move at most one log to a log server that has fewer."""
+        logs, me = self._metadata.logs.value, self._metadata.me
+        if me is None or not self._logs:
+            return
+        unfit = {*self._full_disks(), *self._dead()}
+        if (move := next_move(logs, self._metadata.nodes.value, me, unfit)) is not None:
+            log, decision = move
+            if log in self._logs and not self._bifrost.seal_would_hang(logs.chains[log].tail):
+                await self._improve(log, decision)
 
     def _inputs(self) -> tuple[object, ...]:
         """The values whose change starts a round. Chains change too often to be among them."""

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from restate_node.bifrost import auto_improvement
 from restate_node.bifrost.auto_improvement import AutoImprovement
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.cluster.metadata_cache import MetadataCache
@@ -59,8 +60,8 @@ class FakeBifrost:
             raise LogUnavailable("log servers are away")
 
 
-def metadata() -> MetadataCache:
-    """Log 0 is stored on three nodes, of which N3 has become read-only."""
+def metadata(states: dict[int, StorageState] = STATES, logs: int = 1) -> MetadataCache:
+    """The logs are stored on N1 to N3. By default, N3 has become read-only."""
     nodes = {
         PlainNodeId(n): Node(
             f"node-{n}",
@@ -69,16 +70,18 @@ def metadata() -> MetadataCache:
             frozenset(Role),
             storage_state=state,
         )
-        for n, state in STATES.items()
+        for n, state in states.items()
     }
-    params = ReplicatedParams(loglet_id(LogId(0), SegmentIndex(0)), ME, TWO, tuple(nodes))
+    params = ReplicatedParams(loglet_id(LogId(0), SegmentIndex(0)), ME, TWO, tuple(nodes)[:3])
     chain = Chain((ReplicatedSegment(Lsn(1), SegmentIndex(0), params),))
     provider = ProviderConfiguration(ProviderKind.REPLICATED, TWO)
     cache = MetadataCache("test")
     cache.joined_as(ME)
     configuration = NodesConfiguration(Version(1), "test", nodes, cluster_fingerprint=7)
     cache.install(MetadataKind.NODES_CONFIGURATION, configuration)
-    cache.install(MetadataKind.LOGS, Logs(Version(1), {LogId(0): chain}, provider))
+    cache.install(
+        MetadataKind.LOGS, Logs(Version(1), dict.fromkeys(map(LogId, range(logs)), chain), provider)
+    )
     return cache
 
 
@@ -102,3 +105,16 @@ async def test_what_took_effect_is_kept(works: bool) -> None:
         assert event.decision == "new segment with {node: 2} on [N1, N2]"
         assert event.inputs["segment nodeset"] == "[N1, N2, N3]"
         assert event.alternatives == ("N3: read-only, accepts no new segments",)
+
+
+async def test_a_late_log_server_gets_a_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a quiet round moves one log, and says why. How: N4 has none of two logs."""
+    monkeypatch.setattr(auto_improvement, "ROUND_S", 0.01)
+    bifrost, cache = FakeBifrost(works=True), metadata(dict.fromkeys(range(1, 5), STATES[1]), 2)
+    improvement = AutoImprovement(bifrost, cache, Random(0))  # type: ignore[arg-type]
+    improvement.look_after(LogId(0))
+    running = asyncio.ensure_future(improvement.run())
+    await asyncio.wait_for(bifrost.asked.wait(), 5)
+    running.cancel()
+    event = improvement.events_of(LogId(0))[0]
+    assert event.reason == "N2 has 2 logs, and N4 0" and event.decision.endswith("[N1, N4, N3]")

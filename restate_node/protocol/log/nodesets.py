@@ -11,7 +11,7 @@ domain has the same effect.
 Each writer spreads its own logs evenly, and the controller spreads the writers. A count of all logs
 would send all writers to the same log server at once. Among equally used log servers, the second
 writer of a location begins with the second log server of each location, and so on. Use only decides
-about new nodes, so it never moves a log.
+about new nodes, so it never moves a log: `balance` does that.
 
 Candidates are log servers in storage state read-write, and of each host only the first in that
 order: a second one would write the same disk again. Those with a full disk are left out if the
