@@ -92,14 +92,22 @@ def _panel(metric: Metric) -> dict[str, Any]:
 def _query(metric: Metric, labels: list[str]) -> str:
     name, by = metric.name, f"by ({', '.join(labels)})"
 
+    def total(series: str) -> str:
+        """Prometheus may scrape a node twice, so equal series count once."""
+        each = dict.fromkeys(("node_name", *labels, *metric.labels))
+        once = f"max by ({', '.join(each)}) ({series})"
+        return once if len(each) == len(labels) else f"sum {by} ({once})"
+
     def rate(suffix: str) -> str:
-        return f"sum {by} (rate({name}{suffix}{{{CHOSEN}}}[$__rate_interval]))"
+        return total(f"rate({name}{suffix}{{{CHOSEN}}}[$__rate_interval])")
 
     match metric.kind:
         case MetricKind.COUNTER:
             return rate("")
+        case MetricKind.GAUGE if _unit(metric) == "s":
+            return f"max {by} ({name}{{{CHOSEN}}})"
         case MetricKind.GAUGE:
-            return f"{'max' if _unit(metric) == 's' else 'sum'} {by} ({name}{{{CHOSEN}}})"
+            return total(f"{name}{{{CHOSEN}}}")
         case MetricKind.SUMMARY if metric.has_quantiles:
             return f'max {by} ({name}{{{CHOSEN}, quantile=~"0.5|0.99"}})'
         case MetricKind.SUMMARY:

@@ -1,4 +1,5 @@
 # Alert rules for Prometheus: name this file in `rule_files`. Prometheus must scrape all nodes.
+# It may scrape a node twice: each sum first takes the `max` for a node.
 groups:
   - name: restate-node
     rules:
@@ -26,7 +27,9 @@ groups:
       - alert: RestatePartitionWithoutLeader
         expr: |
           max by (cluster_name) (restate_num_partitions)
-          - sum by (cluster_name) (restate_num_active_partition_leaders or 0 * restate_num_partitions)
+          - sum by (cluster_name) (
+            max by (cluster_name, node_name) (restate_num_active_partition_leaders or 0 * restate_num_partitions)
+          )
           > 0
         for: 1m
         labels:
@@ -63,8 +66,18 @@ groups:
       # More than a tenth of all attempts, and more than one in ten seconds.
       - alert: RestateRetriesRising
         expr: |
-          (sum by (cluster_name) (rate(restate_invoker_invocation_tasks_total{status="failed"}[5m])) > 0.1)
-          / sum by (cluster_name) (rate(restate_invoker_invocation_tasks_total{status="started"}[5m]))
+          (
+            sum by (cluster_name) (
+              max by (cluster_name, node_name, partition_id, transient) (
+                rate(restate_invoker_invocation_tasks_total{status="failed"}[5m])
+              )
+            ) > 0.1
+          )
+          / sum by (cluster_name) (
+            max by (cluster_name, node_name, partition_id) (
+              rate(restate_invoker_invocation_tasks_total{status="started"}[5m])
+            )
+          )
           > 0.1
         for: 5m
         labels:
@@ -73,12 +86,20 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the attempts in {{ $labels.cluster_name }} fail"
           description: "`restate invocations list --status backing-off` shows the handlers and their errors."
 
-      # A series begins with its first incident, in which `increase` sees no rise.
+      # A series begins with its first incident, in which `increase` sees no rise, and it sees none
+      # across a long gap. So the second term takes each count that differs from the last known one,
+      # and the third one all counts of a node that has just started.
       - alert: RestateInvocationsFail
         expr: |
           sum by (cluster_name, rpc_service, status) (
-            (restate_invocation_incidents_total unless restate_invocation_incidents_total offset 10m)
-            or increase(restate_invocation_incidents_total[10m])
+            max by (cluster_name, node_name, rpc_service, status) (
+              increase(restate_invocation_incidents_total[10m]) > 0
+              or (
+                restate_invocation_incidents_total
+                unless restate_invocation_incidents_total == last_over_time(restate_invocation_incidents_total[1d] offset 10m)
+              )
+              or (restate_invocation_incidents_total and on (cluster_name, node_name) restate_uptime_seconds < 600)
+            )
           ) > 0
         for: 1m
         labels:

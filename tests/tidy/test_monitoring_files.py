@@ -35,9 +35,10 @@ def metrics_of(query: str) -> set[str]:
             visit(child)
 
     visit(promql.parse(query))
+    known = {"cluster_name", "node_name"}
     for metric in (DECLARED[name] for name in names):
-        quantile = ["quantile"] if metric.has_quantiles else []
-        assert used <= {"cluster_name", "node_name", *metric.labels, *quantile}, query
+        known.update(metric.labels, ["quantile"] if metric.has_quantiles else [])
+    assert used <= known, query
     return names
 
 
