@@ -11,18 +11,30 @@ import os
 import re
 import signal
 import sys
-from codecs import BOM_UTF8
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, cast
 from urllib.parse import urlsplit
 
+import structlog
+
 from restate_node import __version__
 from restate_node.ingest.cluster import TOKEN_VARIABLE, CannotIngest, Cluster, open_channel
+from restate_node.ingest.credentials import (
+    ClientSettings,
+    TokenFile,
+    checked_token,
+    read_authorities,
+    until_changed,
+)
 from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
+from restate_node.runtime.tasks import task_group
+
+logger = structlog.get_logger(__name__)
 
 INGRESS_DEFAULT: Final = "http://localhost:8080"
 
@@ -46,7 +58,7 @@ def _first(error: BaseException) -> BaseException:
 
 
 def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
-    """The arguments, with `routes` by topic and all `properties` together."""
+    """The arguments, with `routes` by topic, the `token`'s source, and the first `settings`."""
     parser = _parser()
     arguments = parser.parse_intermixed_args(argv)
     try:
@@ -60,44 +72,70 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
                 "the placeholders are {key} and {header:NAME}",
                 file=sys.stderr,
             )
-    try:
-        arguments.token = arguments.token_file or _token(os.environ.get(TOKEN_VARIABLE, ""))
-    except ValueError as error:
-        parser.error(f"{TOKEN_VARIABLE}: {error}")
     arguments.routes = {route.topic: route for route in routes}
     if len(arguments.routes) < len(routes):
         parser.error("a topic has two routes: run restate-ingest twice, with two groups")
-    arguments.properties = dict([*arguments.properties_file, *arguments.property])
+    try:
+        arguments.token = _token_source(arguments.token_file)
+        arguments.settings = _settings(arguments)
+    except (ValueError, OSError) as error:
+        parser.error(str(error))
+    return arguments
+
+
+def _token_source(file: TokenFile | None) -> Callable[[], str]:
+    if file is not None:
+        return file.token
+    try:
+        token = checked_token(os.environ.get(TOKEN_VARIABLE, ""))
+    except ValueError as error:
+        raise ValueError(f"{TOKEN_VARIABLE}: {error}") from None
+    return lambda: token
+
+
+def _settings(arguments: argparse.Namespace) -> ClientSettings:
+    """What the arguments and their files say now. Raises ValueError and OSError."""
+    properties = dict([*arguments.properties_file(), *arguments.property])
     for option, name in (("brokers", "bootstrap.servers"), ("group", "group.id")):
         if (value := getattr(arguments, option)) is not None:
-            arguments.properties[name] = value
-        elif name not in arguments.properties:
-            parser.error(f"give --{option}, or the property {name}")
-    return arguments
+            properties[name] = value
+        elif name not in properties:
+            raise ValueError(f"give --{option}, or the property {name}")
+    return ClientSettings.of(properties, arguments.ca_file and arguments.ca_file())
 
 
 async def _run(arguments: argparse.Namespace) -> None:
     if find_spec("confluent_kafka") is None:
         raise CannotIngest("the Kafka client is missing: run pip install 'restate-node[kafka]'")
+    task = asyncio.current_task()
+    assert task is not None, "asyncio.run makes a task"
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    settings: ClientSettings = arguments.settings
+    with suppress(asyncio.CancelledError):
+        while True:
+            async with task_group() as group:
+                ingesting = group.create_task(_ingest(arguments, settings))
+                settings = await until_changed(partial(_settings, arguments), settings)
+                ingesting.cancel()
+            logger.info("credentials have changed; connecting again")
+
+
+async def _ingest(arguments: argparse.Namespace, settings: ClientSettings) -> None:
     from restate_node.ingest.brokers import Partition
     from restate_node.ingest.kafka import Subscription, consume
 
     subscription = Subscription(
-        properties=arguments.properties,
+        properties=settings.properties,
         routes=arguments.routes,
         skips_bad_records=arguments.skip_bad_records,
         new_from={Partition(topic, number): first for topic, number, first in arguments.new_from},
     )
-    task = asyncio.current_task()
-    assert task is not None, "asyncio.run makes a task"
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    with suppress(asyncio.CancelledError):
-        async with AsyncExitStack() as stack:
-            channels = [
-                await stack.enter_async_context(open_channel(url, arguments.ca_file))
-                for url in arguments.ingress or [INGRESS_DEFAULT]
-            ]
-            await consume(subscription, Cluster(channels, arguments.token))
+    async with AsyncExitStack() as stack:
+        channels = [
+            await stack.enter_async_context(open_channel(url, settings.authorities))
+            for url in arguments.ingress or [INGRESS_DEFAULT]
+        ]
+        await consume(subscription, Cluster(channels, arguments.token))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -121,10 +159,12 @@ def _parser() -> argparse.ArgumentParser:
         metavar="URL",
         help=f"ingress of a node; repeatable ({INGRESS_DEFAULT})",
     )
-    add("--ca-file", type=_checked(_pem), metavar="FILE", help="authorities for https://")
+    add(
+        "--ca-file", type=_reader(read_authorities), metavar="FILE", help="authorities for https://"
+    )
     add(
         "--token-file",
-        type=_checked(_token_in),
+        type=_checked(TokenFile),
         metavar="FILE",
         help=f"holds a token with the role invoke (default: the variable {TOKEN_VARIABLE})",
     )
@@ -140,8 +180,8 @@ def _parser() -> argparse.ArgumentParser:
     )
     add(
         "--properties-file",
-        default=[],
-        type=_checked(_properties),
+        default=list,
+        type=_reader(_properties),
         metavar="FILE",
         help="a properties file with such properties; use it for passwords",
     )
@@ -170,31 +210,21 @@ def _checked(parse: Callable[[str], object]) -> Callable[[str], object]:
     return checked
 
 
+def _reader(read: Callable[[str], object]) -> Callable[[str], object]:
+    """Checks a file, and returns a function that reads it again. A pipe can be read only once."""
+
+    def reader(path: str) -> Callable[[], object]:
+        first = read(path)
+        return partial(read, path) if Path(path).is_file() else lambda: first
+
+    return _checked(reader)
+
+
 def _url(text: str) -> str:
     address = urlsplit(text)
     if address.scheme not in ("http", "https") or not address.hostname or address.port == 0:
         raise ValueError(f"{text!r} is not a URL such as {INGRESS_DEFAULT}")
     return text
-
-
-def _pem(path: str) -> bytes:
-    """gRPC rejects byte-order marks, and would only say so at each retry."""
-    content = Path(path).read_bytes().replace(BOM_UTF8, b"")
-    if b"-----BEGIN" not in content:
-        raise ValueError(f"{path} holds no certificates in PEM format")
-    return content
-
-
-def _token(text: str) -> str:
-    if not re.fullmatch(r"[!-~]*", text.strip()):
-        raise ValueError("a token is one word in ASCII")
-    return text.strip()
-
-
-def _token_in(path: str) -> str:
-    if token := _token(Path(path).read_text(encoding="utf-8-sig")):
-        return token
-    raise ValueError(f"{path} is empty")
 
 
 def _property(text: str) -> tuple[str, str]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import cycle
-from typing import Final
+from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 import grpc
@@ -22,7 +22,8 @@ RETRIES: Final = Backoff(first_s=0.1, longest_s=5.0)
 ANSWER_TIMEOUT_S: Final = 60.0
 STREAMS_MAX: Final = 100
 """Streams at a time. Nodes and proxies limit them, and HTTP/2 recommends to allow this many."""
-PERMANENT: Final = (
+Headers: TypeAlias = tuple[tuple[str, str], ...]
+_PERMANENT: Final = (
     grpc.StatusCode.UNIMPLEMENTED,
     grpc.StatusCode.UNAUTHENTICATED,
     grpc.StatusCode.PERMISSION_DENIED,
@@ -53,13 +54,22 @@ def open_channel(url: str, authorities: bytes | None = None) -> grpc.aio.Channel
 class Cluster:
     """The nodes to which this program may send."""
 
-    def __init__(self, channels: Sequence[grpc.aio.Channel], token: str | None = None) -> None:
+    def __init__(
+        self, channels: Sequence[grpc.aio.Channel], token: Callable[[], str] = str
+    ) -> None:
         self._channels = channels
-        self.headers = (("authorization", f"Bearer {token}"),) if token else ()
-        """For each call."""
+        self._token = token
         self.streams = asyncio.Semaphore(STREAMS_MAX)
         self.keeps_bookmarks = True
         """As of the last answer. Release 0.2.0 and Restate's server keep none."""
+
+    def headers(self) -> Headers:
+        """The headers for a call that begins now."""
+        return (("authorization", f"Bearer {token}"),) if (token := self._token()) else ()
+
+    def is_permanent(self, error: grpc.aio.AioRpcError, sent: Headers) -> bool:
+        """Whether a retry would fail, too. It may succeed if the token was renewed meanwhile."""
+        return error.code() in _PERMANENT and sent == self.headers()
 
     def channels(self, first: int = 0) -> Iterator[grpc.aio.Channel]:
         """All channels in turn, without end."""
@@ -81,15 +91,16 @@ class Cluster:
         channels, failures = self.channels(), 0
         while True:
             call = next(channels).unary_unary(LAST_RECORDS_PATH, encode, decode)
+            headers = self.headers()
             try:
-                response = await call(request, timeout=ANSWER_TIMEOUT_S, metadata=self.headers)
+                response = await call(request, timeout=ANSWER_TIMEOUT_S, metadata=headers)
             except grpc.aio.AioRpcError as error:
                 reason = reason_of(error)
                 if error.code() is grpc.StatusCode.UNIMPLEMENTED:
                     logger.warning("the cluster keeps no bookmarks", reason=reason)
                     self.keeps_bookmarks = False
                     return ()
-                if error.code() in PERMANENT:
+                if self.is_permanent(error, headers):
                     raise CannotIngest(reason) from None
                 logger.warning("no node reports the last records, retrying", reason=reason)
                 await asyncio.sleep(RETRIES.exact_pause_s(failures))

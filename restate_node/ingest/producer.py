@@ -22,7 +22,6 @@ import grpc
 import structlog
 
 from restate_node.ingest.cluster import (
-    PERMANENT,
     RETRIES,
     CannotIngest,
     Cluster,
@@ -107,14 +106,15 @@ class Producer:
     async def _stream(self, channel: grpc.aio.Channel) -> str | None:
         """Returns why the stream has failed, or None. Raises CannotIngest, in a group."""
         encode, decode = pb.IngestionRequest.SerializeToString, pb.IngestionResponse.FromString
-        call: Call = channel.stream_stream(PATH, encode, decode)(metadata=self._cluster.headers)
+        headers = self._cluster.headers()
+        call: Call = channel.stream_stream(PATH, encode, decode)(metadata=headers)
         self._window_bytes, self._is_yielding = FIRST_WINDOW_BYTES, False
         async with task_group() as group:
             writing = group.create_task(self._write(call))
             try:
                 return await self._read(call)
             except grpc.aio.AioRpcError as error:
-                if error.code() in PERMANENT:
+                if self._cluster.is_permanent(error, headers):
                     raise CannotIngest(f"{self._start.producer_id}: {reason_of(error)}") from None
                 return reason_of(error)
             finally:

@@ -170,6 +170,13 @@ class Topic:
     def ingest(self, *arguments: str) -> subprocess.Popen[bytes]:
         return start(self._stack, self.command(*arguments), self.log)
 
+    def reload(self, *lines: str) -> None:
+        count = len(logged(self.node, "configuration reloaded"))
+        self.node.tables = lines
+        self.node.write_config()
+        self.node.running.send_signal(signal.SIGHUP)
+        wait_for_line(self.node, "configuration reloaded", count=count + 1)
+
     def numbers(self, key: int) -> list[int]:
         url = f"{self.node.ingress}/List/{self.name}-{key}/read"
         status, body = http(url, b"0", WITHIN_S)
@@ -450,17 +457,9 @@ def test_a_token(topic: Topic, tmp_path: Path) -> None:
     """Goal: it sends a token from a file or a variable, and stops without a good one. How: the node
     requires tokens for the time of this test.
     """
-
-    def reload(*lines: str) -> None:
-        count = len(logged(topic.node, "configuration reloaded"))
-        topic.node.tables = lines
-        topic.node.write_config()
-        topic.node.running.send_signal(signal.SIGHUP)
-        wait_for_line(topic.node, "configuration reloaded", count=count + 1)
-
     topic.produce(range(20))
     (tmp_path / "token").write_text(f"{token('invoke')}\r\n")
-    reload(write_tokens(tmp_path), 'ingress.auth-mode = "require"')
+    topic.reload(write_tokens(tmp_path), 'ingress.auth-mode = "require"')
     try:
         for name, said in (("wrong", "RESTATE_AUTH_TOKEN"), ("limited", "role invoke for List")):
             outcome = run(topic.command(), variables={"RESTATE_AUTH_TOKEN": token(name)})
@@ -468,5 +467,33 @@ def test_a_token(topic: Topic, tmp_path: Path) -> None:
         topic.ingest("--token-file", str(tmp_path / "token"), *QUICK_COMMITS)
         topic.wait(lambda: topic.committed() == 20, "all are delivered")
     finally:
-        reload('ingress.auth-mode = "off"')
+        topic.reload('ingress.auth-mode = "off"')
     topic.check_once_and_in_order(20)
+
+
+@pytest.mark.slow
+def test_renewed_credentials(topic: Topic, tmp_path: Path) -> None:
+    """Goal: it continues with a new token and new properties, and delivers each record once. How:
+    replace both files while it runs, and revoke the first token.
+    """
+    token_file, properties = tmp_path / "token", tmp_path / "properties"
+    token_file.write_text("not-known-to-the-node")
+    properties.write_text("client.id=first")
+    files = "--token-file", str(token_file), "--properties-file", str(properties)
+    process = topic.ingest(*files, *QUICK_COMMITS)
+    topic.produce(range(20))
+    topic.wait(lambda: topic.committed() == 20, "the first are delivered")
+    token_file.write_text(token("invoke"))
+    topic.reload(write_tokens(tmp_path), 'ingress.auth-mode = "require"')
+    try:
+        topic.produce(range(20, 40))
+        topic.wait(lambda: topic.committed() == 40, "the new token is used")
+        properties.write_text("client.id=second")
+        topic.wait(lambda: "connecting again" in topic.log.read_text(), "the change is seen")
+        topic.produce(range(40, 60))
+        topic.wait(lambda: topic.committed() == 60, "the new clients deliver")
+    finally:
+        topic.reload('ingress.auth-mode = "off"')
+    topic.check_once_and_in_order(60)
+    process.terminate()
+    assert process.wait(WITHIN_S) == 0
