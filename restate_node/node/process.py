@@ -394,6 +394,8 @@ def _keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: boo
     """
     reloader, keys = Reloader(node.live, file), ProviderKeys(node.live)
     node.doctor.own.mounted = lambda: reloader.mounted
+    node.doctor.own.rejected = lambda: reloader.rejected
+    node.doctor.own.provider = keys.facts
     node.tasks.spawn(TaskKind.BACKGROUND, "reloader", reloader.run())
     node.tasks.spawn(TaskKind.BACKGROUND, "provider keys", keys.run())
     stop = partial(node.tasks.request_shutdown, "the terminal has closed")

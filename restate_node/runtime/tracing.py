@@ -64,6 +64,11 @@ class Tracer(Protocol):
         """The receiver fails, and spans would be dropped. Callers act as without a tracer."""
         ...
 
+    @property
+    def problem(self) -> str | None:
+        """Why the last spans did not reach the receiver."""
+        ...
+
     def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
         """Whether to record a trace that begins here or arrives from a client."""
         ...

@@ -135,5 +135,7 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
             (answer(key_set(Signer("short", "RS256", 1024))), False),
         ):
             answers.append(said)
-            await ProviderKeys(live)._refresh(jwt)
+            await (keys := ProviderKeys(live))._refresh(jwt)
+            facts = keys.facts()
+            assert facts is None if said == answer() else facts and facts.has_keys is is_accepted
             assert isinstance(live.gates.admin.identify(token), Principal) is is_accepted

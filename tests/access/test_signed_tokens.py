@@ -7,11 +7,13 @@ from typing import Any
 
 import jwt
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ed448, ed25519
 
 from restate_node.protocol.access import keyring
 from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.principals import Principal, Stranger
 from restate_node.runtime.real.signed_tokens import TokenVerifier
+from restate_node.types.access import InvalidToken
 from restate_node.types.options.auth import AuthOptions, JwtOptions
 from tests.access.provider import AUDIENCE, ISSUER, LATE_S, Signer, key_set
 
@@ -133,3 +135,22 @@ def test_unusable_key_sets() -> None:
     for text in ("<html>", "[]", '{"keys": 1}', '{"keys": [1]}', json.dumps({"keys": unusable})):
         with pytest.raises(ValueError, match=r"^it (is not|has no)"):
             TokenVerifier(JwtOptions(), text.encode())
+
+
+def test_the_algorithm_ed25519() -> None:
+    """Goal: the newer name of EdDSA works, for its own curve only. How: sign under that name."""
+    signer, algorithm = jwt.PyJWS(), jwt.algorithms.OKPAlgorithm()
+    signer.register_algorithm("Ed25519", algorithm)
+    keys = {"own": ed25519.Ed25519PrivateKey.generate(), "other": ed448.Ed448PrivateKey.generate()}
+    public = [{**algorithm.to_jwk(k.public_key(), True), "kid": name} for name, k in keys.items()]
+    options = JwtOptions(issuer=ISSUER, audience=AUDIENCE, algorithms=("Ed25519",))
+    verifier = TokenVerifier(options, json.dumps({"keys": public}).encode())
+
+    def claims(name: str, named: str) -> object:
+        token = signer.encode(json.dumps(CLAIMS).encode(), keys[name], named, {"kid": name})
+        return verifier.claims(token.encode())
+
+    assert claims("own", "Ed25519") == CLAIMS
+    for refused in (("other", "Ed25519"), ("own", "EdDSA")):
+        with pytest.raises(InvalidToken):
+            claims(*refused)

@@ -330,7 +330,10 @@ async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
     new = case.new(scenario=with_snapshots)
     await until(lambda: case.has_logged(f"run `restatectl restore --from {URL}`"), "the advice")
     await case.restored(new, NEWEST, inf)
+    await until(lambda: new.agent.facts().claim_wait_ms, "the wait")
+    assert "backup-fails" not in await finding_codes(new), "it only waits for its claim"
     await until(lambda: new.agent.status.restorable_ms, "the takeover")
+    assert new.agent.facts().claim_wait_ms is None
     await case.transfer(new)
     assert case.keys("/restored-") and not case.has_logged("belongs to")
     former_files = case.keys(f"{case.old.world.machines['n1'].node.cache.fingerprint:016x}")
@@ -360,6 +363,7 @@ async def test_a_trial_restore_leaves_the_backup_to_its_cluster(case: Case) -> N
     await trial.release()
     await asyncio.sleep(20)
     assert "may still write there" in trial.agent.status.problem
+    assert trial.agent.facts().claim_wait_ms is None, "a cluster that writes is no passing wait"
     assert case.bucket.objects["backup/claim.json"] == claim
 
     async def verified(_: object) -> str:

@@ -15,6 +15,7 @@ from restate_node.ctl.output.columns import Column, Columns
 from restate_node.ctl.output.progress import Progress
 from restate_node.ctl.output.render import Block, Json, Report, size_text
 from restate_node.ctl.output.times import compact, spoken
+from restate_node.protocol.diagnosis.words import counted
 from restate_node.types.backups import TimeRange
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.messages.backups import (
@@ -49,7 +50,7 @@ FULL: Final = Columns[ListedFull](
 )
 AFTER_RESTORE: Final = (
     "Steps that ran after that time will run again. Make sure that the former cluster is stopped.",
-    "Kafka groups are ahead of that time. Stop restate-ingest, and rewind each group; the cluster "
+    "If you use restate-ingest, stop it, and rewind each Kafka group; the cluster "
     "drops the records that it has:",
     "  kafka-consumer-groups.sh --bootstrap-server BROKER --group GROUP --all-topics "
     "--reset-offsets --to-earliest --execute",
@@ -262,10 +263,10 @@ def restore_report(summary: RestoreSummary) -> Report:
         f"{'Would restore' if is_dry_run else 'Restored'} cluster {summary.cluster_name} as of "
         f"{moment_text(summary.restored_ms)}",
         f"  that is {age} before this restore: it has nothing that happened later",
-        f"  from full backup {summary.full_backup} and {summary.records} records"
+        f"  from full backup {summary.full_backup} and {counted(summary.records, 'record')}"
         + (f" of history {summary.history}" if summary.history else ""),
-        f"  {summary.partitions} partitions{was}, replication {summary.replication}, "
-        f"{outlook.deployments} deployments",
+        f"  {counted(summary.partitions, 'partition')}{was}, replication {summary.replication}, "
+        f"{counted(outlook.deployments, 'deployment')}",
         "After the release:",
         f"  {sum(outlook.running.values())} invocations continue from their journals",
         *(f"    {count} of {service}" for service, count in busiest[:SERVICES_SHOWN_MAX]),

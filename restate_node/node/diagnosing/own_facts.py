@@ -27,6 +27,7 @@ from restate_node.types.diagnosis.facts import (
     LogStoreFacts,
     NodeFacts,
     PeerFacts,
+    ProviderFacts,
     RestoreFacts,
     SecurityFacts,
 )
@@ -44,10 +45,12 @@ class OwnFacts:
     def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
         self.security: Callable[[], SecurityFacts] = SecurityFacts
         self.mounted: Callable[[], Mapping[str, bool]] = dict
+        self.rejected: Callable[[], tuple[str, ...]] = tuple
+        self.provider: Callable[[], ProviderFacts | None] = lambda: None
         self.load: Callable[[], LoadFacts] = LoadFacts
         self.paused_share: Callable[[], float] = float
         self.details: Callable[[], Awaitable[Details]] | None = None
-        """Only a real process has these five, and sets them."""
+        """Only a real process has these, and sets them."""
         self._node = node
         self._running = running
         self._free = Trend[int](max(DISK_SPANS_S), DISK_STEP_S)
@@ -66,10 +69,12 @@ class OwnFacts:
             disk=self._disk(),
             vote=server and vote_of(me and me.id, server.status()),
             load=replace(self.load(), paused=round(self.paused_share(), 2)),
-            security=replace(self.security(), mounted_files=dict(self.mounted())),
+            security=self._security(),
             options=self._shared_options(),
             details=await self.details() if request.with_details and self.details else None,
             restore=self._restore(),
+            provider=self.provider(),
+            trace_problem=self._trace_problem(),
         )
         if running is None or me is None:
             return facts
@@ -83,6 +88,17 @@ class OwnFacts:
         worker, backup = running.worker.partitions.facts, running.worker.backup
         facts = replace(facts, backup=backup and backup.facts())
         return replace(facts, replicas=worker.replicas(), work=await worker.work())
+
+    def _security(self) -> SecurityFacts:
+        ports = self.security()
+        rejected = (*self.rejected(), *ports.rejected_files)
+        return replace(ports, mounted_files=dict(self.mounted()), rejected_files=rejected)
+
+    def _trace_problem(self) -> str | None:
+        tracer, options = self._node.ports.tracer, self._node.options.tracing
+        if tracer is None and (options.services_endpoint or options.endpoint):
+            return "tracing is off: the log of the node's start says why"
+        return None if tracer is None else tracer.problem
 
     def _restore(self) -> RestoreFacts | None:
         node, forming = self._node, self._node.forming

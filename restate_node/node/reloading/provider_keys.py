@@ -17,7 +17,9 @@ from restate_node.node.reloading.live_settings import LiveSettings, Settings
 from restate_node.runtime.real.late import import_in_thread
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.diagnosis.facts import ProviderFacts
 from restate_node.types.options.auth import JwtOptions
+from restate_node.types.options.choices import AuthMode
 
 logger = structlog.get_logger(__name__)
 
@@ -35,6 +37,16 @@ class ProviderKeys:
         self._failure: str | None = None
         self.has_tried = asyncio.Event()
         """The first request has ended, or none is needed."""
+
+    def facts(self) -> ProviderFacts | None:
+        """What a diagnosis needs to know. None if the keys are current, or not needed."""
+        settings, problem = self._live.settings.value, self._failure
+        if problem is None and settings.key_set == NO_KEYS:
+            problem = f"it has no key for {', '.join(settings.options.auth.jwt.algorithms)}"
+        if problem is None or not _is_wanted(settings):
+            return None
+        has_keys = settings.key_set not in (b"", NO_KEYS)
+        return ProviderFacts(problem, has_keys, AuthMode.REQUIRE in settings.options.auth_modes)
 
     async def run(self) -> None:
         """Fetch the keys until cancelled. Without an address, wait for one."""

@@ -87,6 +87,10 @@ class Reloader:
         self._certificates = _certificate_stamps(live.options)
         self.mounted: Mapping[str, bool] = {}
         """The files that are mounted by themselves, and whether each has been replaced outside."""
+        self._rejection: str | None = None
+        """Why the configuration file is not in force."""
+        self.rejected: tuple[str, ...] = ()
+        """The same for all files."""
 
     def ask(self) -> None:
         """Reload at once, even if nothing has changed."""
@@ -151,12 +155,16 @@ class Reloader:
 
     def _read(self, known: Settings, is_asked: bool) -> tuple[Settings, bool]:
         """The next settings, and whether the configuration file was accepted."""
+        rejected: list[str] = []
         try:
             self._read_configuration(known.options, is_asked)
-            return _settings(self._wanted, known), True
+            return _settings(self._wanted, known, rejected), True
         except (ConfigError, CertificateError) as error:
             logger.warning("configuration not reloaded", file=self._path, reason=str(error))
-            return _settings(known.options, known), False
+            self._rejection = f"{self._path}: {error}"
+            return _settings(known.options, known, rejected), False
+        finally:
+            self.rejected = tuple(filter(None, (self._rejection, *rejected)))
 
     def _read_configuration(self, running: NodeOptions, is_asked: bool) -> None:
         """Sets `_wanted`. Raises ConfigError."""
@@ -167,7 +175,10 @@ class Reloader:
         except (OSError, UnicodeError) as error:
             self._text, self._wanted = None, running
             raise ConfigError(f"it cannot be read: {error}") from None
-        if text == self._text and not is_asked:
+        is_known = text == self._text and not is_asked
+        if not is_known or self._wanted != running:
+            self._rejection = None
+        if is_known:
             return
         self._text, self._wanted = text, running
         started = self._started = self._started or self._file.load(self._file.text)
@@ -198,8 +209,10 @@ class Reloader:
         return wanted
 
 
-def _settings(options: NodeOptions, known: Settings) -> Settings:
-    """Read the files of changed options. Raises ConfigError and CertificateError."""
+def _settings(options: NodeOptions, known: Settings, rejected: list[str]) -> Settings:
+    """Read the files of changed options, and add to `rejected` why a last good version stays.
+    Raises ConfigError and CertificateError.
+    """
     if options.tls != known.options.tls and options.has_tls:
         Certificates(options.tls)
     has_tokens = tokens_file(options) == tokens_file(known.options)
@@ -210,18 +223,21 @@ def _settings(options: NodeOptions, known: Settings) -> Settings:
     tokens = partial(read_tokens, options, may_be_blank=not known.tokens)
     return Settings(
         options,
-        _or_last_good(tokens, known.tokens if has_tokens else None),
-        _or_last_good(lambda: read_key_set(options), known.key_set if has_keys else None),
+        _or_last_good(tokens, known.tokens if has_tokens else None, rejected),
+        _or_last_good(lambda: read_key_set(options), known.key_set if has_keys else None, rejected),
     )
 
 
-def _or_last_good(read: Callable[[], Content], last_good: Content | None) -> Content:
+def _or_last_good(
+    read: Callable[[], Content], last_good: Content | None, rejected: list[str]
+) -> Content:
     try:
         return read()
     except ConfigError as error:
         if last_good is None:
             raise
         logger.warning("file not reloaded; its last good version stays in use", reason=str(error))
+        rejected.append(str(error))
         return last_good
 
 

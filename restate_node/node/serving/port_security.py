@@ -102,8 +102,12 @@ class PortSecurity:
     def facts(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> SecurityFacts:
         """What a diagnosis needs to know of certificates and tokens."""
         expiries = () if self.certificates is None else self.certificates.expiries()
+        rejection = self.certificates and self.certificates.rejection
         return SecurityFacts(
-            expiries, tuple(self.open_ports(addresses, options)), is_side_door_open(options)
+            expiries,
+            tuple(self.open_ports(addresses, options)),
+            is_side_door_open(options),
+            rejected_files=(rejection,) if rejection else (),
         )
 
     def admission(

@@ -59,4 +59,9 @@ def is_silent(unchanged_ms: int, interval_ms: int) -> bool:
     """Whether a cluster counts as stopped that was seen to write nothing for this long. The times
     in its increments do not count, because either clock may be wrong.
     """
-    return unchanged_ms > max(SILENT_MS_MIN, SILENT_INTERVALS * interval_ms)
+    return unchanged_ms > silence_needed_ms(interval_ms)
+
+
+def silence_needed_ms(interval_ms: int) -> int:
+    """For how long the owner must write nothing before another cluster takes its place."""
+    return max(SILENT_MS_MIN, SILENT_INTERVALS * interval_ms)

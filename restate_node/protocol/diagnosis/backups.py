@@ -35,7 +35,13 @@ def uploads(situation: Situation) -> Iterator[Finding]:
     backup = backup_of(list(situation.present.values()))
     if backup is None or situation.outage:
         return
-    if backup.problem is not None:
+    if backup.claim_wait_ms is not None:
+        cause = f"The backup waits about {span(backup.claim_wait_ms)} for its destination"
+        if situation.layout.held_since_ms is not None:
+            cause = "The backup waits for the release of the cluster"
+        remedy = Remedy("Then it begins by itself. To follow it, run", LIST)
+        yield _finding(Code.BACKUP_BEHIND, Severity.NOTE, backup, cause, remedy)
+    elif backup.problem is not None:
         remedy = Remedy("Fix the destination, or the options of [backup]. Then run", WAIT)
         cause = f"The backup to {backup.destination} fails"
         yield _finding(Code.BACKUP_FAILS, Severity.WARNING, backup, cause, remedy)

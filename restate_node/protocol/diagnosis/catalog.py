@@ -171,6 +171,12 @@ class Code(Enum):
         "To survive [the loss of any node](reliability.md#what-each-replication-survives), run "
         "three nodes with all roles and a replication of 2.",
     )
+    PROVIDER_KEYS_MISSING = (
+        "A node cannot fetch a usable key of the identity provider. Without earlier keys it "
+        "refuses all signed tokens, which is an error if a port requires tokens.",
+        "Check `auth.jwt.jwks-url`, the way to it and `auth.jwt.algorithms`, or use a `jwks-file`; "
+        "see [Keys](access.md#keys).",
+    )
     ON_HOLD = (
         "No handler runs, because an operator has put the cluster on hold, or has restored it.",
         "Look at what would run, kill or move what should not, and release the cluster.",
@@ -276,6 +282,16 @@ class Code(Enum):
         "A certificate expires within 14 days. If the node has seen it renewed, it warns only in "
         "the last quarter of its lifetime.",
         "Replace the files. Nodes read them again without a restart; see [Security](security.md).",
+    )
+    FILE_REJECTED = (
+        "A changed file of options, tokens, keys or certificates is broken or missing. Its last "
+        "good version stays in use, so revoked tokens still work, and the next start may fail.",
+        "Correct the file. The node reads it without a restart.",
+    )
+    TRACES_LOST = (
+        "The receiver of traces is out of reach, or refuses the spans.",
+        "Check the receiver, and the options for [traces](monitoring.md#traces). The finding ends "
+        "with the next export, or after ten minutes without one.",
     )
     CLOCK_WRONG = (
         "The clock of a node differs from most others.",

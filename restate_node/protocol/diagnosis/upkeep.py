@@ -88,6 +88,47 @@ def _expiry(certificate: CertificateFacts) -> str:
     return f"expires in {span(left_ms)}" if left_ms > 0 else f"expired {span(-left_ms)} ago"
 
 
+def provider_keys(situation: Situation) -> Iterator[Finding]:
+    failing = {n: answer.provider for n, answer in situation.answers.items() if answer.provider}
+    if not failing:
+        return
+    keyless = [one for one in failing.values() if not one.has_keys]
+    effect = "its tokens are refused" if keyless else "new and withdrawn keys go unnoticed"
+    yield Code.PROVIDER_KEYS_MISSING.finding(
+        Severity.ERROR if any(one.is_required for one in keyless) else Severity.WARNING,
+        node_ids(failing),
+        f"The keys of the identity provider do not reach {nodes_listed(failing)}: {effect}.",
+        (f"N{node}: {one.problem}" for node, one in sorted(failing.items())),
+        Remedy("Repair the provider, or the options of [auth.jwt]. Then run", WAIT),
+    )
+
+
+def rejected_files(situation: Situation) -> Iterator[Finding]:
+    reasons = {n: answer.security.rejected_files for n, answer in sorted(situation.answers.items())}
+    if nodes := [node for node in reasons if reasons[node]]:
+        yield Code.FILE_REJECTED.finding(
+            Severity.WARNING,
+            node_ids(nodes),
+            f"A changed file cannot be used on {nodes_listed(nodes)}: its last good version stays "
+            "in force, and the next start may fail.",
+            (f"N{node}: {reason}" for node in nodes for reason in reasons[node]),
+            Remedy("Correct the file. The node reads it without a restart. Then run", WAIT),
+        )
+
+
+def traces(situation: Situation) -> Iterator[Finding]:
+    problems = {n: a.trace_problem for n, a in sorted(situation.answers.items()) if a.trace_problem}
+    if problems:
+        yield Code.TRACES_LOST.finding(
+            Severity.WARNING,
+            node_ids(problems),
+            f"The spans of {nodes_listed(problems)} do not reach their receiver: "
+            f"{situation.despite_calls('traces are incomplete')}.",
+            (f"N{node}: {problem}" for node, problem in problems.items()),
+            Remedy("Repair the receiver, or the options for tracing. Then run", WAIT),
+        )
+
+
 def clocks(situation: Situation) -> Iterator[Finding]:
     ahead_ms = {
         node: by_ms
@@ -222,6 +263,9 @@ RULES: Final = (
     repository,
     untrimmed,
     certificates,
+    provider_keys,
+    rejected_files,
+    traces,
     clocks,
     options,
     releases,

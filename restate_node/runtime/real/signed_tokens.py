@@ -133,6 +133,10 @@ def _is_for_verifying(written: dict[str, Any]) -> bool:
 
 def _key(public: dict[str, Any], algorithm: str) -> jwt.PyJWK | None:
     with suppress(*_MALFORMED, KeyError):
+        if algorithm == "Ed25519":  # PyJWT knows it as EdDSA, with any curve.
+            key = jwt.PyJWK(public, "EdDSA")
+            key.algorithm_name = algorithm
+            return key if public["crv"] == algorithm else None
         key = jwt.PyJWK(public, algorithm)
         if key.key_type != "RSA" or key.key.key_size >= RSA_BITS_MIN:
             return key

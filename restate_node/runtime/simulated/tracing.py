@@ -12,6 +12,7 @@ class SimTracer:
     def __init__(self) -> None:
         self.spans: list[Span] = []
         self.is_paused = False
+        self.problem: str | None = None
 
     def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
         return parent is None or parent.is_sampled

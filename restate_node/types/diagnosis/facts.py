@@ -192,6 +192,8 @@ class BackupFacts(_Facts, frozen=True):
     replay_ms: int = 0
     """The part of it for the records since the full backup."""
     replay_ms_max: int = 0
+    claim_wait_ms: int | None = None
+    """Set if `problem` is only a hold, or this wait for the silence of the former cluster."""
 
 
 class RestoreFacts(_Facts, frozen=True):
@@ -267,6 +269,18 @@ class SecurityFacts(_Facts, frozen=True):
     """Other ports require tokens, but any client may use the port for nodes."""
     mounted_files: dict[str, bool] = {}
     """The watched files that are mounted by themselves, and whether each was replaced outside."""
+    rejected_files: tuple[str, ...] = ()
+    """Why changed files of options, tokens, keys or certificates are not in use."""
+
+
+class ProviderFacts(_Facts, frozen=True):
+    """Why a node has no current keys of the identity provider."""
+
+    problem: str
+    has_keys: bool = False
+    """Those of an earlier request stay in use."""
+    is_required: bool = False
+    """A port refuses calls without a valid token."""
 
 
 class LoadFacts(_Facts, frozen=True):
@@ -326,6 +340,9 @@ class NodeFacts(_Facts, frozen=True):
     load: LoadFacts = LoadFacts()
     backup: BackupFacts | None = None
     restore: RestoreFacts | None = None
+    provider: ProviderFacts | None = None
+    trace_problem: str | None = None
+    """Why spans do not reach their receiver."""
 
 
 class Silence(_Facts, frozen=True):

@@ -20,6 +20,7 @@ PORT_AUTH_MODE: Final = "Tokens on this port. Unset: the mode in [auth]."
 ALGORITHMS: Final = (
     *(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)),
     "EdDSA",
+    "Ed25519",
 )
 """Only those with public keys: a key set contains no secrets."""
 

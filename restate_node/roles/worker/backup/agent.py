@@ -120,6 +120,7 @@ class BackupAgent:
             restore_ms=status.restore_time and status.restore_time.total_ms,
             replay_ms=status.restore_time.replay_ms if status.restore_time else 0,
             replay_ms_max=context.options.replay_ms_max,
+            claim_wait_ms=self.uploader and self.uploader.claim_wait_ms,
         )
 
     async def note_verification(self, found: Verification | None) -> None:
@@ -229,7 +230,8 @@ class BackupAgent:
         facts = self.facts()
         age_ms, last = facts.running_ms if facts.age_ms is None else facts.age_ms, facts.verified
         yield metrics.BACKUP_AGE, age_ms / 1000
-        yield metrics.BACKUP_FAILING, int(self.status.problem is not None or bool(facts.damage))
+        is_failing = self.status.problem is not None and facts.claim_wait_ms is None
+        yield metrics.BACKUP_FAILING, int(is_failing or bool(facts.damage))
         yield metrics.BACKUP_VERIFICATION_AGE, (last.age_ms if last else facts.running_ms) / 1000
         yield metrics.BACKUP_VERIFICATION_FAILED, int(last is not None and last.problem is not None)
         if facts.restore_ms is not None:

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import structlog
 
-from restate_node.protocol.backup.claims import decide_claim, is_silent
+from restate_node.protocol.backup.claims import decide_claim, is_silent, silence_needed_ms
 from restate_node.roles.worker.backup.catalog import find_end
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.types.backups import BackupError, Claim
 
 logger = structlog.get_logger(__name__)
+
+
+class ClaimPending(BackupError):
+    """Nothing is wrong: the claim follows after the release of a hold, and after this wait."""
+
+    def __init__(self, text: str, wait_ms: int) -> None:
+        super().__init__(text)
+        self.wait_ms = wait_ms
 
 
 class Ownership:
@@ -22,6 +32,7 @@ class Ownership:
         self._seen: tuple[int, int] = (0, 0)
         """Another owner, and the number of its newest increment."""
         self._seen_at_s = 0.0
+        self._has_owner_written = False
 
     async def claim(self, *, is_ordered: bool = False, despite_hold: bool = False) -> Claim:
         """The claim of this cluster. `is_ordered`: an operator wants the destination back.
@@ -35,20 +46,25 @@ class Ownership:
             and restored_from in found.histories
             and cache.fingerprint not in found.histories
         )
-        claim = decide_claim(
-            found,
-            Claim(cache.cluster_name, cache.fingerprint),
-            restored_from,
+        own = Claim(cache.cluster_name, cache.fingerprint)
+        decide = partial(decide_claim, found, own, restored_from, is_ordered=is_ordered)
+        claim = decide(
             is_owner_silent=found is not None and is_heir and await self._is_silent(found),
             is_held=cache.is_held.value and not (despite_hold and found is None),
-            is_ordered=is_ordered,
         )
         if isinstance(claim, str):
-            raise BackupError(f"this cluster does not write to {archive.url}: {claim}")
+            text = f"this cluster does not write to {archive.url}: {claim}"
+            if self._has_owner_written or isinstance(decide(is_owner_silent=True), str):
+                raise BackupError(text)
+            raise ClaimPending(text, self._wait_ms() if is_heir else 0)
         if claim != found or not is_copied:
             await archive.write_claim(claim, condition)
             logger.info("backup destination claimed", destination=archive.url)
         return claim
+
+    def _wait_ms(self) -> int:
+        silent_ms = int((self._context.worker.clock.monotonic() - self._seen_at_s) * 1000)
+        return max(0, silence_needed_ms(self._context.options.upload_interval_ms) - silent_ms)
 
     async def _is_silent(self, owner: Claim) -> bool:
         context, (fingerprint, number) = self._context, self._seen
@@ -56,6 +72,7 @@ class Ownership:
         asked_s = context.worker.clock.monotonic()
         end = await find_end(context.archive.history(owner.fingerprint), known)
         if (seen := (owner.fingerprint, end.highest_number)) != self._seen:
+            self._has_owner_written = fingerprint == owner.fingerprint
             self._seen, self._seen_at_s = seen, context.worker.clock.monotonic()
         return is_silent(
             int((asked_s - self._seen_at_s) * 1000), context.options.upload_interval_ms

@@ -26,7 +26,7 @@ from restate_node.roles.worker.backup.catalog import read_catalog
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.increments import Round, Written
 from restate_node.roles.worker.backup.inventory import Inventory
-from restate_node.roles.worker.backup.ownership import Ownership
+from restate_node.roles.worker.backup.ownership import ClaimPending, Ownership
 from restate_node.roles.worker.backup.sharing import Sharing
 from restate_node.roles.worker.backup.versions import Versions
 from restate_node.runtime.ports import PreconditionFailed
@@ -56,6 +56,8 @@ class Uploader:
         self.inventory = Inventory(context.history)
         self.renews_metadata = False
         """The next increment gets new files for the current schema and rule book."""
+        self.claim_wait_ms: int | None = None
+        """Set while only the wait for the claim keeps it from uploading."""
         self._context = context
         self._versions = schemas, rule_books
         self._ownership = Ownership(context)
@@ -127,8 +129,9 @@ class Uploader:
         async with self._uploading:
             try:
                 increment, shortfall = await self._upload()
-                self._lost_races = 0
+                self._lost_races, self.claim_wait_ms = 0, None
             except ARCHIVE_FAILURES as error:
+                self.claim_wait_ms = error.wait_ms if isinstance(error, ClaimPending) else None
                 self._reread_at_s, increment, shortfall = 0.0, None, str(error)
                 # Another node was faster, or the answer to a put was lost.
                 self._lost_races += isinstance(error, PreconditionFailed)

@@ -55,6 +55,8 @@ class Certificates:
         self.newest = self._load()
         self._first = self._validities = self._read_validities()
         self._warned: set[tuple[str, bool]] = set()
+        self.rejection: str | None = None
+        """Why changed files are not in use."""
         self._warn_of_expiry()
 
     def expiries(self) -> tuple[CertificateFacts, ...]:
@@ -75,12 +77,14 @@ class Certificates:
 
     def refresh_once(self) -> None:
         """Load the files again if they have changed."""
+        self.rejection = None
         try:
             found = self._contents()
             if found == self._read:
                 return
             self.newest = self._load()
         except CertificateError as error:
+            self.rejection = str(error)
             logger.warning(
                 "certificate reload failed; the old certificates stay in use", reason=str(error)
             )

@@ -25,12 +25,15 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
 from restate_node.runtime.real.sockets.trust import client_context, with_usual_trust
+from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.options.tracing import OtlpProtocol
 
 logger = structlog.get_logger(__name__)
 
 WARNING_INTERVAL_S: Final = 60.0
 PROBE_SPANS_MAX: Final = 64
+FAILING_S_MAX: Final = 600.0
+"""An idle node does not try again, so it cannot learn that the receiver is back."""
 JSON_TIMEOUT_S: Final = 10.0
 REASON_CHARACTERS_MAX: Final = 300
 _CA_VARIABLES: Final = ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE")
@@ -43,6 +46,7 @@ class Warnings(logging.Handler):
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
         self._warned_s = -math.inf
+        self.last: str | None = None
         library = logging.getLogger("opentelemetry")
         library.handlers, library.propagate = [self], False
         library.setLevel(logging.WARNING)
@@ -52,6 +56,7 @@ class Warnings(logging.Handler):
             self._warned_s = monotonic()
             error = f" {record.exc_info[1]}" if record.exc_info else ""
             reason = (record.getMessage() + error)[:REASON_CHARACTERS_MAX]
+            self.last = without_credentials(reason)
             logger.warning("traces may be incomplete", reason=reason)
 
 
@@ -60,17 +65,25 @@ class ProbingExporter(SpanExporter):
 
     def __init__(self, exporter: SpanExporter) -> None:
         self._exporter = exporter
+        self._failed_s = -math.inf
         self.room = math.inf
         """Spans that it still admits. The loop counts down without a lock and may overwrite a new
         value. Its span then causes another export, which sets the value again.
         """
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last export has failed, not long ago."""
+        return monotonic() - self._failed_s < FAILING_S_MAX
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
         result = SpanExportResult.FAILURE
         try:
             result = self._exporter.export(spans)
         finally:
-            self.room = math.inf if result is SpanExportResult.SUCCESS else PROBE_SPANS_MAX
+            is_sent = result is SpanExportResult.SUCCESS
+            self.room = math.inf if is_sent else PROBE_SPANS_MAX
+            self._failed_s = -math.inf if is_sent else monotonic()
         return result
 
     def shutdown(self) -> None:

@@ -54,6 +54,12 @@ class OtlpTracer:
     def is_paused(self) -> bool:
         return self._exporter.room <= 0
 
+    @property
+    def problem(self) -> str | None:
+        if not self._exporter.is_failing:
+            return None
+        return self._warnings.last or "the receiver did not take the spans"
+
     def samples(self, trace_id: str, parent: SpanContext | None) -> bool:
         remote = api.INVALID_SPAN if parent is None else api.NonRecordingSpan(_context(parent))
         result = self._sampler.should_sample(api.set_span_in_context(remote), int(trace_id, 16), "")

@@ -1,0 +1,36 @@
+"""A changed file that is not in use stays a fact for `doctor` until it is corrected."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.real.clock import RealClock
+from tests.access.guarded_node import write_tokens
+
+
+async def test_each_file_counts_until_it_is_corrected(tmp_path: Path) -> None:
+    """Goal: a reload for one file neither hides nor keeps the fault of another. How: break and
+    correct the options and the tokens in turn.
+    """
+    write_tokens(tmp_path)
+    config, tokens = tmp_path / "node.toml", tmp_path / "tokens.toml"
+    text, good_tokens = f'auth.mode = "require"\nauth.tokens-file = "{tokens}"', tokens.read_text()
+    config.write_text(text)
+    file = ConfigFile(str(config), text, ["--config", str(config)], {})
+    options = file.load(text).options
+    live = LiveSettings(options, RealClock(), Meters())
+    live.apply(first_settings(options))
+    reloader = Reloader(live, file)
+    for path, content, rejected in (
+        (config, "no toml", [config]),
+        (tokens, "no toml", [config, tokens]),
+        (tokens, good_tokens, [config]),
+        (config, text, []),
+    ):
+        path.write_text(content)
+        await reloader.reload()
+        pairs = zip(rejected, reloader.rejected, strict=True)
+        assert all(one.name in reason for one, reason in pairs)
