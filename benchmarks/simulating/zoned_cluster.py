@@ -15,12 +15,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from benchmarks.simulating.tally import Counts, Tally
+from restate_node.bifrost import auto_improvement
 from restate_node.bifrost.log import SegmentRequest
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import substituted
+from restate_node.runtime.simulated.substitution import Original, around, substituted
 from restate_node.sim.formation import Formation
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
@@ -229,5 +230,11 @@ def run(nodes: int, partitions: int, seed: int = 1) -> Figures:
         logs.listener = None
         return Figures(nodes, partitions, metadata_bytes, nodesets, start, *phases)
 
-    with logs.captured(), substituted(tally.substitutions()):
+    unmoved = around(auto_improvement, "next_move", _search_only)
+    with logs.captured(), substituted([*tally.substitutions(), unmoved]):
         return simulate(seed, main, LoopOptions(collect_steps=1_000_000)).value
+
+
+def _search_only(next_move: Original, *arguments: object) -> None:
+    """Logs even out for minutes, one at a time. Such a move would count for another phase."""
+    next_move(*arguments)

@@ -333,7 +333,7 @@ async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
     await until(lambda: new.agent.facts().claim_wait_ms, "the wait")
     assert "backup-fails" not in await finding_codes(new), "it only waits for its claim"
     await until(lambda: new.agent.status.restorable_ms, "the takeover")
-    assert new.agent.facts().claim_wait_ms is None
+    await until(lambda: new.agent.facts().claim_wait_ms is None, "the end of the wait")
     await case.transfer(new)
     assert case.keys("/restored-") and not case.has_logged("belongs to")
     former_files = case.keys(f"{case.old.world.machines['n1'].node.cache.fingerprint:016x}")

@@ -78,7 +78,7 @@ def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
         assert call(node, "Unknown/name")[0] == 404
         page = http(f"{node.address}metrics")[1].decode()
         assert "tracing is off" in node.log.read_text()
-        assert "traces-lost" in diagnose(node)
+        assert "traces-lost" in str(diagnose(node))
     assert types - set(page.splitlines()) == set() and "Unknown" not in page
     samples = [one for family in text_string_to_metric_families(page) for one in family.samples]
     assert len({(one.name, *one.labels.items()) for one in samples}) == len(samples)
@@ -177,7 +177,7 @@ def test_an_unreachable_receiver_makes_one_log_line(tmp_path: Path, scheme: str)
             call(node)
             eventually(lambda: "traces may be" in node.log.read_text(), 30, "a warning", [node])
             assert {call(node)[0] for _ in range(20)} == {200}
-            eventually(lambda: "traces-lost" in diagnose(node), 30, "a finding", [node])
+            eventually(lambda: "traces-lost" in str(diagnose(node)), 30, "a finding", [node])
             assert node.terminate().code == 0
     lines = node.log.read_text().splitlines()
     (line,) = (one for one in lines if " INFO " not in one and "event loop" not in one)

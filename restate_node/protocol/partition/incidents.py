@@ -112,7 +112,7 @@ def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord
 
 
 def take_passed_event(machine: Machine, command: PassEvent) -> None:
-    """Keep the event until the caller ends. If it has ended, nobody else can report the failure."""
+    """Keep the event until the caller ends. If it has ended already, send the event now."""
     record = read_invocation(machine.rows, command.caller)
     if (
         record is None
