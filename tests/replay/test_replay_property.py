@@ -96,6 +96,7 @@ async def test_what_fits_runs_to_its_end(
     same = await check(restate, application(is_new=False, inactivity=inactivity))
     assert [(g, CASES[keys[g.ids[0]]]) for g in same.misfits if g.misfit.cause.is_certain] == []
 
+    out_of_sight = {key for key, case in CASES.items() if case.is_out_of_sight()}
     await restate.register(application(is_new=True, inactivity=inactivity))
     result = await move(restate, old.id)
     left = {id: Fit.of(group.misfit) for group in result.misfits for id in group.ids}
@@ -106,7 +107,7 @@ async def test_what_fits_runs_to_its_end(
     assert left
     assert [case for case in CASES.values() if case.steps_in_checks] == []
 
-    unseen = {key for key in moved if CASES[key].is_out_of_sight()}
+    unseen = moved.keys() & out_of_sight
     moved = {key: one for key, one in moved.items() if key not in unseen}
     await finish(restate, moved, answered)
     for key, one in moved.items():
