@@ -43,6 +43,8 @@ class RefusalKind(Enum):
     CONFLICT = 409
     BAD_DEPLOYMENT = 500
     """The deployment itself is unsuitable."""
+    BUSY = 503
+    """The same request may succeed later."""
     FULL = 507
 
 
@@ -94,15 +96,13 @@ def register(
     schema: Schema, discovered: Deployment, *, force: bool, breaking: bool
 ) -> Registered | RegistrationRefusal:
     """Register a discovered deployment. Revisions in `discovered` are ignored. A deployment already
-    registered at this address stays unchanged. With `force` it is replaced and keeps its id.
+    registered at this address stays unchanged. With `force` it is replaced and keeps its id, unless
+    its workers have registered it.
     """
     known = deployment_at(schema, discovered.uri)
-    if known is not None and not force:
+    if known is not None and (known.is_connected or not force):
         return Registered(schema, known, is_new=False)
-    refusal = _check_deployment(discovered) or _check_types(
-        schema, discovered.services.values(), allowed=force or breaking
-    )
-    if refusal is not None:
+    if (refusal := objection(schema, discovered, is_breaking=force or breaking)) is not None:
         return refusal
     revised = {
         name: replace(service, revision=_next_revision(schema, name))
@@ -111,7 +111,7 @@ def register(
     placed = replace(discovered, services=revised)
     if known is not None:
         placed = replace(placed, id=known.id)
-    return Registered(_with(schema, placed), placed, is_new=known is None)
+    return Registered(with_deployment(schema, placed), placed, is_new=known is None)
 
 
 def update(
@@ -139,7 +139,7 @@ def update(
         metadata=known.metadata,
         services=services,
     )
-    return Registered(_with(schema, placed), placed, is_new=False)
+    return Registered(with_deployment(schema, placed), placed, is_new=False)
 
 
 def remove(schema: Schema, deployment: str) -> Schema | RegistrationRefusal:
@@ -172,15 +172,25 @@ def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | Regi
     if changed == known:
         return schema
     placed = replace(deployment, services={**deployment.services, service: changed})
-    return _with(schema, placed)
+    return with_deployment(schema, placed)
+
+
+def objection(
+    schema: Schema, discovered: Deployment, *, is_breaking: bool = False
+) -> RegistrationRefusal | None:
+    """The rule that the deployment's services would violate."""
+    return _check_deployment(discovered) or _check_types(
+        schema, discovered.services.values(), allowed=is_breaking
+    )
+
+
+def with_deployment(schema: Schema, deployment: Deployment) -> Schema:
+    """The next schema, in which this deployment has its id."""
+    deployments: Mapping[str, Deployment] = {**schema.deployments, deployment.id: deployment}
+    return replace(schema, version=Version(schema.version + 1), deployments=deployments)
 
 
 # ------------------------------------------------------------------------------ details
-
-
-def _with(schema: Schema, deployment: Deployment) -> Schema:
-    deployments: Mapping[str, Deployment] = {**schema.deployments, deployment.id: deployment}
-    return replace(schema, version=Version(schema.version + 1), deployments=deployments)
 
 
 def _next_revision(schema: Schema, service: str) -> int:

@@ -36,7 +36,13 @@ from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.schema import Deployment, HandlerDefaults, HttpVersion, Schema
+from restate_node.types.execution.schema import (
+    CONNECTED,
+    Deployment,
+    HandlerDefaults,
+    HttpVersion,
+    Schema,
+)
 from restate_node.types.ids import Version
 from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import VALUE_BYTES_MAX
@@ -123,7 +129,7 @@ class SchemaRegistry:
         Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
         """
         uri = wanted.address.uri
-        if not wanted.force and deployment_at(self.schema, uri) is not None:
+        if (uri.startswith(CONNECTED) or not wanted.force) and deployment_at(self.schema, uri):
             # A registered deployment stays unchanged, even while it does not answer.
             stored = await self._edit(lambda schema: schema)
             known = deployment_at(stored, uri)
@@ -133,21 +139,20 @@ class SchemaRegistry:
 
     async def store(self, found: Deployment, wanted: Registration) -> Registered:
         """The second half of `register`, for what `discover` has returned."""
-        now_ms = self._clock.unix_ms()
-        number = ulid(now_ms, self._rng.getrandbits(_ULID_RANDOM_BITS))
-        found = replace(
-            found,
-            id=id_text(IdKind.DEPLOYMENT, number),
-            created_at_ms=now_ms,
-            metadata=wanted.metadata,
-        )
+        found = replace(self.identified(found), metadata=wanted.metadata)
 
         def decide(schema: Schema) -> Registered | RegistrationRefusal:
             return registration.register(
                 schema, found, force=wanted.force, breaking=wanted.breaking
             )
 
-        return await self._change(decide, dry_run=wanted.dry_run)
+        return await self.change(decide, dry_run=wanted.dry_run)
+
+    def identified(self, found: Deployment) -> Deployment:
+        """What `discover` has returned, with a new id and the time."""
+        now_ms = self._clock.unix_ms()
+        number = ulid(now_ms, self._rng.getrandbits(_ULID_RANDOM_BITS))
+        return replace(found, id=id_text(IdKind.DEPLOYMENT, number), created_at_ms=now_ms)
 
     async def _unchanged(
         self, schema: Schema, known: Deployment, wanted: Registration
@@ -185,7 +190,7 @@ class SchemaRegistry:
         def decide(schema: Schema) -> Registered | RegistrationRefusal:
             return registration.update(schema, deployment, found, overwrite=change.overwrite)
 
-        return await self._change(decide, dry_run=change.dry_run)
+        return await self.change(decide, dry_run=change.dry_run)
 
     async def remove(self, deployment: str) -> None:
         """Remove a deployment. Raises RegistryRefused, MetadataError, CodecError."""
@@ -209,7 +214,8 @@ class SchemaRegistry:
         """Returns the changed registry. Raises RegistryRefused, MetadataError, CodecError."""
         return await self._edit(lambda schema: registration.modify(schema, service, change))
 
-    async def _change(self, decide: Decide, *, dry_run: bool) -> Registered:
+    async def change(self, decide: Decide, *, dry_run: bool = False) -> Registered:
+        """Store what the decision returns. Raises RegistryRefused, MetadataError, CodecError."""
         outcome: Registered | None = None
 
         def edit(schema: Schema) -> Schema | RegistrationRefusal:

@@ -31,6 +31,8 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.retry import InvocationRetryOptions
 
 WORKFLOW_RUN_HANDLER: Final = "run"
+CONNECTED: Final = "connect://"
+"""Begins the address of a deployment whose workers dial in."""
 _DAY_MS: Final = 24 * 60 * 60 * 1000
 
 
@@ -208,7 +210,7 @@ class Deployment:
     id: str
     """`dp_1…`."""
     uri: str
-    """`http(s)://…`, or the ARN of a function on AWS Lambda."""
+    """`http(s)://…`, `connect://…`, or the ARN of a function on AWS Lambda."""
     mode: ProtocolMode
     http_version: HttpVersion
     """Lambda functions count as HTTP/1.1, because request and response follow each other."""
@@ -229,6 +231,11 @@ class Deployment:
     def is_function(self) -> bool:
         """Whether the deployment is an AWS Lambda function instead of an HTTP service."""
         return is_arn(self.uri)
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether its workers dial in."""
+        return self.uri.startswith(CONNECTED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

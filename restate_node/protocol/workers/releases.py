@@ -1,0 +1,238 @@
+"""Registers the versions of connected applications, and decides who may serve a service.
+
+    application shop ─┬ connect://shop/4f2a   revision 1
+                      └ connect://shop/9c01   revision 2    current: new calls go here
+
+Each version is an ordinary deployment, whose metadata names application and version. The current
+one also lists all versions in the order of their first registration. So a worker of a version that
+was removed long ago is still known as old, and takes no new calls.
+
+Driven by `node.linking.admission`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+from urllib.parse import quote
+
+from restate_node.protocol import schema_registration
+from restate_node.protocol.schema_differences import differences
+from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.types.embedding import APPLICATION_URI
+from restate_node.types.execution.schema import CONNECTED, Deployment, Schema, Service
+
+APPLICATION_KEY: Final = "restate-node.application"
+VERSION_KEY: Final = "restate-node.version"
+PROMOTION_KEY: Final = "restate-node.promotion"
+"""A number. The version with the highest is current."""
+ORDER_KEY: Final = "restate-node.versions"
+"""A list in JSON, oldest first."""
+REMEMBERED_MAX: Final = 100
+"""A version from before so many others counts as new, once it is removed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Applicant:
+    """A worker that wants to serve."""
+
+    application: str
+    version: str
+    granted: frozenset[str] = frozenset()
+    """The services that its token names. It may take these from a deployment with an address."""
+
+
+@dataclass(frozen=True, slots=True)
+class Application:
+    """The registered versions of one application."""
+
+    name: str
+    versions: Mapping[str, Deployment]
+    current: str
+    order: tuple[str, ...]
+    """Oldest first, with versions that were removed."""
+
+    @property
+    def promotion(self) -> int:
+        return _promotion(self.versions[self.current])
+
+
+def uri_of(application: str, version: str) -> str:
+    """The address of a version whose workers use links."""
+    return f"{CONNECTED}{application}/{quote(version, safe='')}"
+
+
+def applications(schema: Schema) -> Iterator[Application]:
+    """All connected applications."""
+    found: dict[str, dict[str, Deployment]] = {}
+    for deployment in schema.deployments.values():
+        metadata = deployment.metadata
+        if deployment.is_connected and APPLICATION_KEY in metadata and VERSION_KEY in metadata:
+            found.setdefault(metadata[APPLICATION_KEY], {})[metadata[VERSION_KEY]] = deployment
+    for name, versions in found.items():
+        current = max(versions.values(), key=_promotion)
+        listed = _order(current)
+        unlisted = [version for version in versions if version not in listed]
+        yield Application(name, versions, current.metadata[VERSION_KEY], (*unlisted, *listed))
+
+
+def application_named(schema: Schema, name: str) -> Application | None:
+    return next((one for one in applications(schema) if one.name == name), None)
+
+
+def admit(
+    schema: Schema, found: Deployment, applicant: Applicant, *, has_workers: bool
+) -> Registered | RegistrationRefusal:
+    """Register what a worker serves. Only a new version becomes current. `has_workers` says whether
+    other workers of this version are connected.
+    """
+    application = application_named(schema, applicant.application)
+    known = application and application.versions.get(applicant.version)
+    if (refusal := _why_not_its_own(schema, found, known, applicant)) is not None:
+        return refusal
+    if known is not None:
+        assert application is not None
+        return _updated(schema, application, known, found, has_workers)
+    names = {APPLICATION_KEY: applicant.application, VERSION_KEY: applicant.version}
+    found = replace(found, metadata=names)
+    if application is not None and applicant.version in application.order:
+        return _stored(schema, found, found.services, is_current=False)
+    if application is None and (embedded := _embedded_with(schema, found)) is not None:
+        # It keeps its id and its other services, so that its open invocations go on.
+        found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
+    order = (*(application.order if application else ()), applicant.version)
+    return _promoted(schema, application, found, order)
+
+
+def promote(
+    schema: Schema, application: Application, version: str, *, as_newest: bool
+) -> Registered | RegistrationRefusal:
+    """Send new calls to a registered version. With `as_newest`, it also moves to the end of the
+    order, so that the workers of the other versions count as old.
+    """
+    order = application.order
+    if as_newest:
+        order = (*(other for other in order if other != version), version)
+    if (version, order) == (application.current, application.order):
+        return Registered(schema, application.versions[version], is_new=False)
+    return _promoted(schema, application, application.versions[version], order)
+
+
+def _promoted(
+    schema: Schema, application: Application | None, deployment: Deployment, order: Sequence[str]
+) -> Registered | RegistrationRefusal:
+    metadata = {
+        **deployment.metadata,
+        PROMOTION_KEY: str(1 if application is None else application.promotion + 1),
+        ORDER_KEY: json.dumps(order[-REMEMBERED_MAX:]),
+    }
+    if application is not None:
+        former = application.versions[application.current]
+        kept = {key: value for key, value in former.metadata.items() if key != ORDER_KEY}
+        deployments = {**schema.deployments, former.id: replace(former, metadata=kept)}
+        schema = replace(schema, deployments=deployments)
+    promoted = replace(deployment, metadata=metadata)
+    return _stored(schema, promoted, promoted.services, is_current=True)
+
+
+def _updated(
+    schema: Schema,
+    application: Application,
+    known: Deployment,
+    found: Deployment,
+    has_workers: bool,
+) -> Registered | RegistrationRefusal:
+    """Workers of one version may serve different services, but not one service differently."""
+    changed = {
+        name: service
+        for name, service in found.services.items()
+        if differences(_only(known, name), _only(found, name))
+    }
+    if not changed:
+        return Registered(schema, known, is_new=False)
+    for name, service in changed.items():
+        before = known.services.get(name)
+        if has_workers and before is not None and _shape(before) != _shape(service):
+            text = (
+                f"other workers serve {known.uri} with other handlers in {name}: "
+                "give the changed code a version of its own"
+            )
+            return RegistrationRefusal(RefusalKind.BUSY, text)
+    merged = replace(found, id=known.id, metadata=known.metadata, services=known.services)
+    merged = replace(merged, created_at_ms=known.created_at_ms)
+    is_current = known is application.versions[application.current]
+    return _stored(schema, merged, changed, is_current=is_current)
+
+
+def _stored(
+    schema: Schema, deployment: Deployment, services: Mapping[str, Service], *, is_current: bool
+) -> Registered | RegistrationRefusal:
+    """Store the deployment with new revisions of these services: above the latest, or below."""
+    refusal = schema_registration.objection(schema, replace(deployment, services=services))
+    if refusal is not None:
+        return refusal
+    revised = dict(deployment.services)
+    for name, service in services.items():
+        latest = schema.service(name)
+        revision = 1 if latest is None else latest.revision + (1 if is_current else -1)
+        revised[name] = replace(service, revision=revision)
+    deployment = replace(deployment, services=revised)
+    is_new = deployment.id not in schema.deployments
+    return Registered(schema_registration.with_deployment(schema, deployment), deployment, is_new)
+
+
+def _why_not_its_own(
+    schema: Schema, found: Deployment, known: Deployment | None, applicant: Applicant
+) -> RegistrationRefusal | None:
+    for other in schema.deployments.values():
+        owner = other.metadata.get(APPLICATION_KEY, applicant.application)
+        if other.uri == found.uri and owner != applicant.application:
+            text = f"{found.uri} belongs to the application {owner}: choose another name"
+            return RegistrationRefusal(RefusalKind.CONFLICT, text)
+    for name in found.services.keys() - (known.services if known else ()):
+        if (other := schema.latest_deployment(name)) is None or other.uri == APPLICATION_URI:
+            continue
+        owner = other.metadata.get(APPLICATION_KEY)
+        if owner is None and name not in applicant.granted:
+            text = (
+                f"the service {name} belongs to the deployment {other.id}: to take it over, use a "
+                f"token that was created with --service {name}, or remove that deployment"
+            )
+            return RegistrationRefusal(RefusalKind.CONFLICT, text)
+        if owner not in (None, applicant.application):
+            text = (
+                f"the service {name} belongs to the application {owner}: connect with that name, "
+                "or rename the service"
+            )
+            return RegistrationRefusal(RefusalKind.CONFLICT, text)
+    return None
+
+
+def _embedded_with(schema: Schema, found: Deployment) -> Deployment | None:
+    """The deployment of an embedded node, if the worker has one of its services."""
+    embedded = schema_registration.deployment_at(schema, APPLICATION_URI)
+    return embedded if embedded and embedded.services.keys() & found.services.keys() else None
+
+
+def _only(deployment: Deployment, service: str) -> Deployment:
+    found = deployment.services.get(service)
+    return replace(deployment, services={} if found is None else {service: found})
+
+
+def _shape(service: Service) -> object:
+    return service.type, {name: handler.kind for name, handler in service.handlers.items()}
+
+
+def _promotion(deployment: Deployment) -> int:
+    with suppress(KeyError, ValueError):
+        return int(deployment.metadata[PROMOTION_KEY])
+    return 0
+
+
+def _order(deployment: Deployment) -> list[str]:
+    with suppress(KeyError, ValueError, TypeError):
+        return [str(version) for version in json.loads(deployment.metadata[ORDER_KEY])]
+    return []

@@ -1,0 +1,138 @@
+"""The requests on a link between a process of an application and a node.
+
+    process                                            node
+    JOIN ──────────────────────────────────────────▶   who it is; on TCP after `MAGIC`, with a token
+    SERVE ─────────────────────────────────────────▶   only a process that runs handlers
+              ◀──────────── GET /discover, POST /invoke/…   as to a service over HTTP/2
+    paths of the ingress, ADMIN…, IDLE, METRICS ───▶
+    LEAVE ─────────────────────────────────────────▶   the node asks all attempts to suspend
+
+This is a format: workers and nodes of different releases use it together. Bodies are JSON, whose
+readers ignore unknown fields. So only add paths, notes, and fields with a default. A side answers
+an unknown `link:` path with 404. `tests/workers/test_link_format.py` has recorded bytes.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+
+MAGIC: Final = b"RSTL"
+"""The first bytes on TCP. They tell a link from the tunnel of an SDK."""
+PING_S: Final = 3.0
+SILENT_S_MAX: Final = 12
+"""On TCP, the worker sends pings. Either side closes a link on which nothing arrives so long."""
+
+OWN_PATHS: Final = "link:"
+"""Other paths are those of the ingress, or of an SDK."""
+JOIN: Final = "link:join"
+"""The first request, with a `Joining`. The answer is 200 with a `Joined`, or a reason."""
+SERVE: Final = "link:serve"
+"""With an `Offer`. The answer is 200 with an `Accepted`, or a reason."""
+SLOTS: Final = "link:slots"
+"""How many attempts the process takes from now on, as a number."""
+TOKEN: Final = "link:token"
+"""Its header `authorization` replaces that of the join."""
+LEAVE: Final = "link:leave"
+"""The process wants no further attempts. Answered when its attempts have ended."""
+IDLE: Final = "link:idle"
+"""Answered when the invocations of the application are completed or paused."""
+METRICS: Final = "link:metrics"
+ADMIN: Final = "link:admin"
+"""Precedes a path of the admin API."""
+LOG: Final = "link:log"
+"""The answer of an embedded node has no end: its log, as lines of JSON."""
+MOVE: Final = "link:move"
+"""The node asks the process to join another one. The attempts on this link may still end."""
+
+NOT_NOW: Final = 503
+"""The status of a reason that passes. Any other one needs a change."""
+REFUSED: Final = 409
+LEFT: Final = "left"
+"""The reason of a reset in an orderly stop. The request may be repeated, and has not failed."""
+WAITING: Final = "waiting"
+"""A note: the process has read the head of an attempt, which waits for an earlier one."""
+
+CHECK_HEADER: Final = "x-restate-replay-check"
+"""That of `execution.replays`, whose imports an application must not load."""
+INVOCATION_HEADER: Final = "x-restate-invocation-id"
+TICKET_HEADER: Final = "x-restate-ticket"
+"""Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
+TICKET_BYTES: Final = 26
+SERIES_BYTES: Final = 2
+"""The beginning of a ticket. It chooses the partition of a call that may run on any."""
+
+VERSION_CHARACTERS_MAX: Final = 128
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+
+
+@dataclass(frozen=True, slots=True)
+class Joining:
+    """How a process introduces itself."""
+
+    release: str
+    """Of restate-node. All releases have this field, and recognize each other by it."""
+    application: str = ""
+    host: str = ""
+    pid: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Joined:
+    """How the node introduces itself."""
+
+    pid: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """The code that a process runs."""
+
+    version: str | None = None
+    """Its name. An embedded node needs none: it compares the `sources`."""
+    slots: int | None = None
+    """None: any number of attempts."""
+    stop_timeout_s: float = 5.0
+    sources: dict[str, str] = field(default_factory=dict[str, str])
+    """A digest of each file. One that begins with `OUTDATED` is that of a file which has changed
+    since the process loaded it.
+    """
+    program: str = ""
+    """The file that has called `embedded`."""
+    since: int | None = None
+    """From the `Accepted` of the process's first offer."""
+
+
+OUTDATED: Final = "!"
+
+
+@dataclass(frozen=True, slots=True)
+class Accepted:
+    """The answer to an offer."""
+
+    since: int | None = None
+    """See `protocol.workers.code_versions`."""
+
+
+def why_no_name(name: object) -> str | None:
+    """Why an application cannot have this name."""
+    if isinstance(name, str) and _NAME.fullmatch(name):
+        return None
+    return (
+        f"{ascii(name)[:80]} is not a name for an application: use up to 64 letters, digits and "
+        ". _ -, as in 'shop'"
+    )
+
+
+def why_no_version(version: object) -> str | None:
+    """Why a version cannot have this name."""
+    is_text = isinstance(version, str) and version.isprintable() and version.strip(" .")
+    if is_text and len(str(version)) <= VERSION_CHARACTERS_MAX:
+        return None
+    return (
+        f"{ascii(version)[:80]} is not a version: give up to {VERSION_CHARACTERS_MAX} printable "
+        "characters, such as the id of a commit"
+    )

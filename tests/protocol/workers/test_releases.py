@@ -1,0 +1,87 @@
+"""The versions of connected applications in the registry, and who owns a service."""
+
+from __future__ import annotations
+
+from itertools import count
+
+from restate_node.protocol.schema_registration import RefusalKind, Registered, without
+from restate_node.protocol.workers.releases import (
+    Applicant,
+    admit,
+    application_named,
+    promote,
+    uri_of,
+)
+from restate_node.types.embedding import APPLICATION_URI
+from restate_node.types.execution.schema import Schema, Service
+from tests.protocol.test_schema_registration import EMPTY, deployment, refused, registered, service
+
+_numbers = count(100)
+
+
+def offered(schema: Schema, version: str, *services: Service, busy: bool = False, **who: object):
+    applicant = Applicant(**{"application": "shop", "version": version, **who})
+    found = deployment(next(_numbers), *services, uri=uri_of(applicant.application, version))
+    return admit(schema, found, applicant, has_workers=busy)
+
+
+def after(schema: Schema, *versions: str) -> Schema:
+    for version in versions:
+        schema = offered(schema, version).schema
+    return schema
+
+
+def latest(schema: Schema) -> str:
+    return schema.latest_deployment("S").uri
+
+
+def test_the_first_registration_orders_the_versions() -> None:
+    """Goal: an old worker takes no new calls. Method: it returns, also after its removal."""
+    schema = after(EMPTY, "v1", "feature/x")
+    assert offered(schema, "v1").schema is schema
+    old = application_named(schema, "shop").versions["v1"]
+    assert latest(after(without(schema, {old.id}), "v1")) == "connect://shop/feature%2Fx"
+
+
+def test_going_back() -> None:
+    """Goal: new calls follow, and a later release still wins. Method: promote the first of two."""
+    schema = after(EMPTY, "v1", "v2")
+    for as_newest, order in ((False, ("v1", "v2")), (True, ("v2", "v1"))):
+        back = promote(schema, application_named(schema, "shop"), "v1", as_newest=as_newest).schema
+        assert latest(after(back, "v2")) == "connect://shop/v1"
+        assert application_named(back, "shop").order == order
+        assert latest(after(back, "v3")) == "connect://shop/v3"
+
+
+def test_one_version_has_one_set_of_handlers() -> None:
+    """Goal: no attempt goes to a worker that lacks its handler. Method: one more handler under the
+    same version, beside a running worker and alone.
+    """
+    schema, changed = after(EMPTY, "v1"), service("S", "h", "new")
+    assert "a version of its own" in refused(
+        offered(schema, "v1", changed, busy=True), RefusalKind.BUSY
+    )
+    assert set(offered(schema, "v1", changed).schema.service("S").handlers) == {"h", "new"}
+
+
+def test_no_worker_takes_over_a_service() -> None:
+    """Goal: only with consent, and never from an application. Method: both kinds of owner."""
+    granted = frozenset({"S"})
+    of_http = registered(EMPTY, deployment(1)).schema
+    assert "--service S" in refused(offered(of_http, "v1"), RefusalKind.CONFLICT)
+    assert latest(offered(of_http, "v1", granted=granted).schema) == "connect://shop/v1"
+    other = offered(after(EMPTY, "v1"), "v1", application="other", granted=granted)
+    assert "belongs to the application shop" in refused(other, RefusalKind.CONFLICT)
+
+
+def test_registering_by_hand_changes_nothing() -> None:
+    """Goal: the SDKs tell people to do it. Method: with force, for an old version."""
+    schema = after(EMPTY, "v1", "v2")
+    assert registered(schema, deployment(1, uri="connect://shop/v1"), force=True).schema is schema
+
+
+def test_the_first_worker_continues_an_embedded_application() -> None:
+    """Goal: its open invocations go on. Method: the deployment keeps its id."""
+    grown = offered(registered(EMPTY, deployment(1, uri=APPLICATION_URI)).schema, "v1")
+    assert isinstance(grown, Registered) and list(grown.schema.deployments) == ["dp_11"]
+    assert latest(grown.schema) == "connect://shop/v1"
