@@ -1,12 +1,13 @@
 """The server of a Restate cluster in Python: durable execution on a replicated log."""
 
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from restate_node.former_paths import FormerPaths
 
 if TYPE_CHECKING:
-    from restate_node.embedding import embedded as embedded
+    from restate_node.application import connect as connect
+    from restate_node.application import embedded as embedded
 
 __version__ = "0.5.0"
 
@@ -31,13 +32,15 @@ def version_line(program: str) -> str:
     return f"{program} {__version__} (compatible with Restate {RESTATE_VERSION}, Python {python})\n"
 
 
-def __getattr__(name: str) -> Any:
-    """Import `embedded` at its first use: nodes and commands do not need it."""
-    if name != "embedded":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from restate_node.embedding import embedded
+if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
-    return embedded
+    def __getattr__(name: str) -> object:
+        """Import these at their first use: nodes and commands do not need them."""
+        if name not in ("embedded", "connect"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from restate_node import application
+
+        return getattr(application, name)
 
 
 sys.meta_path.insert(0, FormerPaths())

@@ -39,6 +39,7 @@ from restate_node.runtime.real.services.transport import open_services
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.front import Front
 from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.request_identity import Unsigned
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId
@@ -132,7 +133,7 @@ class ClusterWorld:
         data_plane = DataPlane()
         home = self.directory / place.name
         clock, rng = RealClock(), Random(os.urandom(16))
-        services = open_services(loaded.options, clock)
+        services = open_services(loaded.options, Unsigned())
         ports = Ports(clock, data_plane, RealDisk(home), rng, services=services)
         node = Node(loaded.options, ports, str(home))
         front = Front(ListenAddress(HOST, place.fabric_port), data_plane.accept_connection, refuse)

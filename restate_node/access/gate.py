@@ -150,6 +150,7 @@ class Gates:
         self.ingress = Gate("ingress", clock, meters)
         self.page_calls = Gate("admin", clock, meters, is_for_page=True)
         """For calls that the page starts. They use both ports, so the stricter mode applies."""
+        self.workers = Gate("workers", clock, meters)
 
     def configure(self, options: NodeOptions, keyring: Keyring) -> None:
         """Applies to the next request, also on open connections."""
@@ -157,3 +158,5 @@ class Gates:
         self.page_calls.mode = max(options.auth_modes, key=list(AuthMode).index)
         self.ingress.is_idle = self.page_calls.mode is AuthMode.OFF
         self.admin.keyring = self.ingress.keyring = self.page_calls.keyring = keyring
+        self.workers.mode = AuthMode.REQUIRE if options.workers_need_tokens else AuthMode.OFF
+        self.workers.is_idle, self.workers.keyring = not options.workers_need_tokens, keyring

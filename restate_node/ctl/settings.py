@@ -6,7 +6,9 @@ They may appear before the noun, after it, or after the command; the last one wi
 
 from __future__ import annotations
 
+import fcntl
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Annotated
@@ -18,7 +20,7 @@ from restate_node.ctl.client.address import DEFAULT_ADDRESS, Address, parse_addr
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.output.times import TimeFormat
 from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.embedding import FABRIC_SOCKET
+from restate_node.types.embedding import FABRIC_SOCKET, START_LOCK
 
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"
 TLS_CA_VARIABLE = "RESTATECTL_TLS_CA"
@@ -171,9 +173,21 @@ def _addresses(given: GivenOptions, environment: Mapping[str, str]) -> tuple[Add
         return parse_addresses(given.address or [default])
 
 
+def _is_own(path: Path) -> bool:
+    """False for the symbolic link in a copy of a directory: it leads to the original's node."""
+    if not path.is_symlink():
+        return True
+    with suppress(FileNotFoundError), path.with_name(START_LOCK).open("rb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
 def _sockets_in(directory: Path) -> tuple[Address, ...]:
     """Those of the nodes with this base directory. Raises CtlError if there is none."""
-    paths = sorted(path.resolve() for path in directory.glob(f"*/{FABRIC_SOCKET}"))
+    paths = sorted(path.resolve() for path in directory.glob(f"*/{FABRIC_SOCKET}") if _is_own(path))
     if not paths:
         raise CtlError(
             f"no node of this user runs in {directory}: start the application, or correct "

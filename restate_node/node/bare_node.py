@@ -32,6 +32,7 @@ from restate_node.types.cluster_secret import secret_of
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
+from restate_node.workers.pool import WorkerPool
 
 
 class BareNode:
@@ -87,6 +88,8 @@ class BareNode:
             options.metadata_fetch_from_peer_timeout_ms / 1000,
             self.client.get_version,
         )
+        self.workers = WorkerPool(ports.services, self.cache.schema, self.tasks)
+        """How this node reaches all services: those of connected workers, and those of the port."""
         self.metadata_server = self._build_metadata_server()
         self.forming = self._build_forming()
         self.leaving = AsyncExitStack()
@@ -150,7 +153,7 @@ class BareNode:
         return Forming(starter, self.fabric, self.cache, self.ports.clock, self.ports.stream())
 
     def _plan_stop(self) -> None:
-        for port in (self.ports.tracer, self.ports.objects, self.ports.services):
+        for port in (self.ports.tracer, self.ports.objects, self.workers):
             if port is not None:
                 self.closing.push_async_callback(port.close)
         self.closing.callback(self.fabric.close, "the node stops")

@@ -23,6 +23,7 @@ from restate_node.node.running_node import (
 from restate_node.node.start import boot
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.types.options.node import NodeOptions
 
@@ -36,6 +37,8 @@ class Node(BareNode):
     """None while the node starts. Code that runs only after `ready` reads `parts`."""
     members: MemberSupervisor | None = None
     """Only the first of several members on a host has one."""
+    metrics_page: PageHandler | None = None
+    """Only a real process has one."""
 
     def __init__(self, options: NodeOptions, ports: Ports, directory: str) -> None:
         super().__init__(options, ports, directory)

@@ -77,13 +77,13 @@ from restate_node.runtime.real.objects.store import open_objects, open_url
 from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.services.identity import IdentityKeyError
-from restate_node.runtime.real.services.transport import open_services
+from restate_node.runtime.real.services.transport import open_services, request_signer
 from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.real.sockets.front import Front, FrontOptions
 from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
-from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.request_identity import Unsigned
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
 from restate_node.types.data_format import NewerFormat
@@ -133,6 +133,8 @@ class Hosting:
     file: ConfigFile | None = None
     ends_with_terminal: bool = False
     further: RealProcesses | None = None
+    on_signal: Callable[[str], None] | None = None
+    """What SIGTERM and SIGINT do, if they do not stop the node at once."""
     listening: asyncio.Event = field(default_factory=asyncio.Event)
     serving: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -181,7 +183,7 @@ async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
     await serve_fabric_port(
         node, hosting.data_plane, addresses, hosting.sockets, security, watchdog
     )
-    _stop_on_signals(node)
+    _follow_signals(hosting.on_signal or node.tasks.request_shutdown)
     keep_diagnosing(node, security, addresses, watchdog)
     node.tasks.spawn(TaskKind.BOOT, "client ports", _serve_clients(node, hosting, has_keys))
     cause = await node.run()
@@ -189,12 +191,7 @@ async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
     return cause
 
 
-def build_node(
-    options: NodeOptions,
-    data_plane: DataPlane,
-    memory_bytes: int,
-    around_services: Callable[[ServiceTransport], ServiceTransport] = lambda services: services,
-) -> Node:
+def build_node(options: NodeOptions, data_plane: DataPlane, memory_bytes: int) -> Node:
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
     shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
@@ -209,14 +206,17 @@ def build_node(
     meters = Meters()
     # Workers call services, and admins discover them.
     calls_services = Role.WORKER in options.roles or Role.ADMIN in options.roles
-    services = open_services(options, RealClock(), meters) if calls_services else None
+    signs = calls_services or options.workers.bind_port is not None
+    signer = request_signer(options, RealClock()) if signs else Unsigned()
+    services = open_services(options, signer, meters) if calls_services else None
     ports = Ports(
         clock=RealClock(),
         transport=data_plane,
         disk=disk,
         rng=rng,
         objects=objects,
-        services=services and around_services(services),
+        services=services,
+        signer=signer,
         memory_bytes=memory_bytes,
         meters=meters,
         tracer=open_tracer(options),
@@ -277,6 +277,7 @@ async def serve_fabric_port(
         connections_max=min(ControlPlaneOptions().connections_max, slots_max)
     )
     plain = pages(node, handlers, watchdog)
+    node.metrics_page = plain["/metrics"]
     node.doctor.own.details = partial(read_details, node.live, plain["/metrics"])
     control_plane = ControlPlane(
         methods(node, handlers, audit),
@@ -323,6 +324,10 @@ async def _serve_clients(node: Node, hosting: Hosting, has_keys: asyncio.Event) 
             servers.append(server)
     for server in servers:
         await server.started.wait()
+    if "workers" in addresses:
+        from restate_node.node.serving.workers_port import serve_workers
+
+        await serve_workers(node, addresses["workers"], security.clients_port("workers"))
     hosting.listening.set()
     await _announce(node, addresses, security.open_ports(addresses, node.live.options))
     hosting.serving.set()
@@ -343,6 +348,7 @@ def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> 
         "fabric": "message-fabric-server",
         "admin": "admin-api-server",
         "ingress": "http-ingress-server",
+        "workers": "workers-server",
     }
     bound = [
         NamedAddress(names[name], str(address), AddressKind.TCP)
@@ -381,11 +387,11 @@ def keep_diagnosing(
         node.tasks.spawn(TaskKind.BACKGROUND, "diagnosis", node.doctor.watch())
 
 
-def _stop_on_signals(node: Node) -> None:
+def _follow_signals(stop: Callable[[str], None]) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         name = signal.Signals(number).name
-        loop.add_signal_handler(number, node.tasks.request_shutdown, f"received {name}")
+        loop.add_signal_handler(number, stop, f"received {name}")
 
 
 def _keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: bool) -> asyncio.Event:
@@ -410,7 +416,10 @@ async def _announce(
     if "admin" in addresses and not has_sql_packages():
         logger.info(HOW_TO_INSTALL_SQL)
     ports = {"fabric": node.options, "admin": node.options.admin, "ingress": node.options.ingress}
-    shown = {name: str(ports[name].advertised_address) for name in addresses}
+    shown = {
+        name: str(ports[name].advertised_address if name in ports else address)
+        for name, address in addresses.items()
+    }
     logger.info(
         "ready",
         node=str(node.cache.me),
@@ -461,6 +470,8 @@ def _addresses(options: NodeOptions) -> dict[str, ListenAddress]:
     if Role.HTTP_INGRESS in options.roles:
         ingress = options.ingress
         addresses["ingress"] = ListenAddress(ingress.bind_ip or options.bind_ip, ingress.bind_port)
+        if (workers := options.workers).bind_port is not None:
+            addresses["workers"] = ListenAddress(str(workers.bind_ip), workers.bind_port)
     return addresses
 
 

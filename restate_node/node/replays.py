@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.discovery import address_of_deployment
@@ -23,7 +25,7 @@ def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Chec
         node.parts.calls,
         node.cache.schema,
         schedule_control(node, node.ports.stream()),
-        transport or node.ports.services,
+        transport or node.workers,
         node.cluster_format,
     )
 
@@ -53,6 +55,7 @@ async def pause_misfits(
     deployment: str,
     transport: ServiceTransport | None = None,
     program: str = "restatectl",
+    skip: Sequence[str] = (),
 ) -> list[str]:
     """Check the open invocations of a deployment against its code, and pause those that do not
     fit. Returns one line for each kind, with the command that helps, and one that counts those
@@ -65,4 +68,4 @@ async def pause_misfits(
     controls = InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
     with refusing():
         checks = replay_checks(node, transport)
-        return await misfits.pause_misfits(checks, controls, deployment, program)
+        return await misfits.pause_misfits(checks, controls, deployment, program, skip)

@@ -238,7 +238,7 @@ def services_of(node: BareNode, calls: PartitionCalls) -> Services:
     )
     node.live.follow(lambda options: slots.resize(_running_max(options)))
     return Services(
-        node.ports.services,
+        node.workers,
         node.cache.schema,
         node.cache.partition_table,
         node.live.handler_defaults,

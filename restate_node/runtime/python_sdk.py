@@ -108,6 +108,15 @@ def handler_functions(application: object) -> list[Function]:
     return [handler.fn for service in services for handler in service.handlers.values()]
 
 
+def describe_handler(function: object) -> tuple[str, str, Function] | None:
+    """Service, name and the serializer of the argument, if the function is that of a handler."""
+    try:
+        handler = import_module("restate.handler").handler_from_callable(function)
+    except (ValueError, TypeError):
+        return None
+    return handler.service_tag.name, handler.name, handler.handler_io.input_serde.serialize
+
+
 def serdes_of(application: object, service: str, handler: str) -> Serdes | None:
     """The serdes of a handler, or None if the application lacks it."""
     handlers = getattr(_services_of(application).get(service), "handlers", {})

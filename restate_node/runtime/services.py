@@ -32,6 +32,7 @@ Invariants
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol, TypeAlias
@@ -211,7 +212,7 @@ class Exchange(Protocol):
 class ServiceTransport(Protocol):
     """Exchanges with services; connections are pooled below it."""
 
-    async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
+    def open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
         """Begin an exchange; returns when it has a slot on a connection.
 
         Raises ServiceUnreachable. The identity headers of the cluster are added here, signed over

@@ -19,7 +19,7 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.processes import RealCoprocess
-from restate_node.runtime.real.services.transport import open_services
+from restate_node.runtime.real.services.transport import open_services, request_signer
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -54,7 +54,7 @@ class RealSurroundings:
         return self.time
 
     def services(self, incarnation: Incarnation) -> ServiceTransport:
-        real = open_services(self.options, self.time)
+        real = open_services(self.options, request_signer(self.options, self.time))
         return MixedTransport(self.in_memory, self.in_memory.mount(incarnation), real)
 
     def query_program(self) -> Callable[[], Coprocess]:

@@ -4,6 +4,7 @@
     name = "shop"
     hash = "sha256:9f86…"
     services = ["Cart"]                 optional
+    application = "shop"                optional
     expires = 2030-01-31T00:00:00Z      optional
     roles = ["invoke"]
 
@@ -25,6 +26,8 @@ from typing import Any, Final
 
 import msgspec
 
+from restate_node.types.link import why_no_name
+
 TOKEN_PREFIX: Final = "rst_"
 """Lets scanners for secrets, and a node whose file is outdated, recognize a token."""
 CALLER_HEADER: Final = "x-restate-caller"
@@ -43,6 +46,7 @@ class AccessRole(StrEnum):
     READ = "read"
     OPERATE = "operate"
     ADMIN = "admin"
+    SERVE = "serve"
 
 
 class InvalidToken(Exception):
@@ -56,8 +60,10 @@ class TokenEntry(msgspec.Struct, frozen=True):
     hash: str
     roles: tuple[AccessRole, ...]
     services: tuple[str, ...] = ()
-    """The only services that it may invoke. Empty: all."""
+    """The only services that it may invoke or serve. Empty: all."""
     expires_at_ms: int | None = None
+    application: str | None = None
+    """The only application that it may serve. None: all."""
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name) or self.name == "anonymous":
@@ -66,8 +72,13 @@ class TokenEntry(msgspec.Struct, frozen=True):
             raise ValueError("write the hash as sha256: and 64 hexadecimal digits")
         if not self.roles:
             raise ValueError(f"give it a role: {', '.join(AccessRole)}")
-        if self.services and AccessRole.INVOKE not in self.roles:
-            raise ValueError("services limit the role invoke: add that role")
+        if self.services and {AccessRole.INVOKE, AccessRole.SERVE}.isdisjoint(self.roles):
+            raise ValueError("services limit the role invoke, or serve: add that role")
+        if self.application is not None:
+            if AccessRole.SERVE not in self.roles or AccessRole.ADMIN in self.roles:
+                raise ValueError("an application limits the role serve: add it, without admin")
+            if (reason := why_no_name(self.application)) is not None:
+                raise ValueError(reason)
         if self.services and AccessRole.ADMIN in self.roles:
             raise ValueError("the role admin may call all services: remove it, or the services")
         if not all(map(_SERVICE.fullmatch, self.services)):
@@ -85,6 +96,7 @@ class _Written(msgspec.Struct, forbid_unknown_fields=True):
     hash: str
     roles: list[str]
     services: list[str] | None = None
+    application: str | None = None
     expires: Any = None
 
 
@@ -149,6 +161,7 @@ def _entry(number: int, written: _Written) -> TokenEntry:
             parse_roles(written.roles),
             tuple(written.services or ()),
             None if written.expires is None else parse_moment(written.expires),
+            written.application,
         )
     except ValueError as error:
         raise ValueError(f"token {number}: {error}") from None
@@ -164,6 +177,8 @@ def _table(entry: TokenEntry) -> str:
     values: dict[str, object] = {"name": entry.name, "hash": entry.hash}
     if entry.services:
         values["services"] = entry.services
+    if entry.application is not None:
+        values["application"] = entry.application
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
     if entry.expires_at_ms is not None:
         moment = datetime.fromtimestamp(entry.expires_at_ms // 1000, UTC)

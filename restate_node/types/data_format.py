@@ -66,6 +66,7 @@ class Feature(Enum):
     STOPS = Format.FIFTH, "whether an invocation was killed or cancelled (`partition.stops`)"
     BATCHES = Format.FIFTH, "operations that a batch applies once (`wal.OperateInBatch`)"
     OPEN_RESTARTS = Format.FIFTH, "restarts keep open commands, and check state (`kept_journal`)"
+    CONNECTED_WORKERS = Format.FIFTH, "deployments at `connect://`, and relays (`workers`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

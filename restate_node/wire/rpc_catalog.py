@@ -6,6 +6,7 @@ for its method, so callers and handlers use structs and never numbers.
     10..29 metadata      30..39 gossip and cluster state
     40..59 one loglet    60..69 sequencer    70..89 partitions    90..99 invocations
     100..104 journals    105..109 flow control    110..114 schedules    120..135 backups
+    160..169 connected workers
     removed: 33, 140
 """
 
@@ -33,6 +34,7 @@ from restate_node.types.messages import (
     node_rows,
     processes,
     processors,
+    workers,
 )
 from restate_node.types.messages import metadata as store
 from restate_node.types.messages.fabric import Swimlane
@@ -152,6 +154,10 @@ METHODS: tuple[Method, ...] = (
     _row(150, processes.CheckMember, processes.MemberChecked, Swimlane.GENERAL),
     _row(151, processes.ReadMemberMetrics, processes.MemberMetrics, Swimlane.READ),
     _row(152, processes.EndRequests, processes.RequestsEnded, Swimlane.GENERAL),
+    _row(160, workers.WorkersHere, workers.Noted, Swimlane.GENERAL),
+    _row(161, workers.PipeBytes, None, Swimlane.INGRESS),
+    _row(162, workers.CheckPipe, workers.Noted, Swimlane.INGRESS),
+    _row(163, workers.ClosePipe, None, Swimlane.INGRESS),
 )
 
 _BY_NUMBER = {method.number: method for method in METHODS}

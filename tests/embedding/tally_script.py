@@ -69,6 +69,35 @@ def forking(directory: str) -> None:
     threading.Event().wait()
 
 
+def pooled_app(began: threading.Event) -> object:
+    """Its handler needs a pool of threads when the main thread has ended."""
+    pooled = restate.Service("Pooled")
+
+    def step() -> None:
+        began.set()
+        threading.Event().wait(0.3)
+        print("pool is open", flush=True)
+
+    @pooled.handler()
+    async def use(ctx: restate.Context) -> None:
+        await ctx.run_typed("step", step)
+
+    return restate.app([pooled])
+
+
+def ending(directory: str) -> None:
+    """Its main thread ends during a step."""
+    node = restate_node.embedded(pooled_app(began := threading.Event()), directory).start()
+    node.request("POST", "/Pooled/use/send")
+    began.wait()
+
+
+def carried_on(directory: str) -> None:
+    """Another thread makes a call after the end of the main thread."""
+    node = restate_node.embedded(pooled_app(threading.Event()), directory).start()
+    threading.Timer(0.3, node.request, ["POST", "/Pooled/use"]).start()
+
+
 def moving(directory: str) -> None:
     """Needs namespaces of its own: it changes the name of the host, and the disk."""
     from restate_node.embedding import EmbeddingError  # `plain` looks at what these import.

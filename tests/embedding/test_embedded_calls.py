@@ -66,6 +66,7 @@ async def test_open_calls_outlast_the_node(directory: Path, number: int) -> None
         await until(lambda: "killed" in gates)
         await until(lambda: client.object_call(handlers.items, "w", None))
         os.kill(first_pid, number)
+        os.kill(first_pid, signal.SIGINT)  # After one signal, it would wait for the application.
         await until(lambda: node.pid != first_pid, END_S_MAX)
         gates["killed"].set()
         await client.workflow_call(handlers.decide, "w", "yes")

@@ -14,7 +14,8 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.embedding import EmbeddingError, block
+from restate_node.application import local_dialer
+from restate_node.embedding import EmbeddingError
 from tests.embedding import tally_app as handlers
 from tests.embedding.embedded_nodes import end_node, output_of, restatectl
 from tests.embedding.tally_app import new_app
@@ -36,6 +37,10 @@ async def refusal(directory: Path, app: object = None, **arguments: Any) -> str:
         ({"app": handlers.echo}, "is not an application"),
         ({"page": True}, "page=True is not a port"),
         ({"ingress": 70000}, "ingress=70000 is not a port"),
+        ({"version": ""}, "'' is not a version"),
+        ({"version": 7}, "7 is not a version"),
+        ({"concurrency": 0}, "concurrency=0 is not a number of attempts"),
+        ({"stop_timeout_s": "5s"}, "stop_timeout_s='5s' is not a time"),
         ({"config": {"a": object()}}, "config has a value that TOML lacks"),
     ],
 )
@@ -81,7 +86,7 @@ async def test_a_node_in_use_refuses_strangers(
     other.handler()(handlers.say.__wrapped__)
     async with restate_node.embedded(new_app(), directory) as node:
         assert "another application (Approval, " in await refusal(directory, restate.app([other]))
-        monkeypatch.setattr(block, "__version__", "0.0.1")
+        monkeypatch.setattr(local_dialer, "__version__", "0.0.1")
         assert "this one has 0.0.1: stop them first" in await refusal(directory)
         assert await node.client.service_call(handlers.say, "still") == "still"
 

@@ -165,6 +165,8 @@ def _testing() -> Listing:
 
 def _embedding() -> Listing:
     yield "restate_node.embedded", _parameters(import_module("restate_node").embedded)
+    if connect := getattr(import_module("restate_node"), "connect", None):
+        yield "restate_node.connect", _parameters(connect)
     for owner, names in _exported("embedding"):
         if owner != "embedding.BlockingClient":
             yield owner, (name for name in names if name not in INTERNAL)

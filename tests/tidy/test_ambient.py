@@ -28,7 +28,8 @@ TASK_EXCEPTIONS = {
     "restate_node/testing/threads.py": "a job of anyio, for which its caller waits",
     "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",
     "restate_node/ctl/commands/invocations/batches.py": "Ctrl-C waits for the last request",
-    "restate_node/embedding/kept_link.py": "in an application: its tasks end with the link",
+    "restate_node/application/node_thread.py": "in an application: the main task of its thread",
+    "restate_node/application/kept_link.py": "in an application: its tasks end with the link",
 }
 
 AMBIENT = re.compile(
@@ -48,8 +49,9 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
-    "restate_node/embedding/block.py": "in an application: the time at which it loaded its code",
-    "restate_node/embedding/client.py": "in an application: it draws the tickets of calls",
+    "restate_node/application/cluster_dialer.py": "in an application: it shuffles addresses",
+    "restate_node/application/node.py": "in an application: it draws the number of a batch",
+    "restate_node/application/client.py": "in an application: it draws the tickets of calls",
 }
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
@@ -61,8 +63,13 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/roles/admin/sql/query_child.py": "a program of its own, which has no loop",
     "restate_node/runtime/telemetry.py": "it logs the exceptions of all threads",
     "restate_node/sim/__main__.py": "it runs several simulations side by side",
-    "restate_node/embedding/blocking.py": "an application without a loop gets one in a thread",
-    "restate_node/embedding/sigterm.py": "only the main thread can handle signals",
+    "restate_node/application/blocking_node.py": "any thread of an application may call",
+    "restate_node/application/cluster_dialer.py": "in an application: names and TLS block",
+    "restate_node/application/local_dialer.py": "in an application: it starts the node",
+    "restate_node/application/loop_hooks.py": "the SDK runs plain steps in threads",
+    "restate_node/application/node_thread.py": "an application without a loop gets one",
+    "restate_node/application/program_end.py": "only the main thread can handle signals",
+    "restate_node/application/socket_pipe.py": "pings go on while a handler blocks the loop",
 }
 
 OWNERS = {
@@ -85,11 +92,8 @@ OWNERS = {
     "pyarrow": ("roles/admin/sql", "ctl"),
     "rich": ("ctl",),
     "rocksdict": ("runtime/real",),
-    "socket": (
-        "dev",
-        "runtime/real",
-    ),
-    "ssl": ("runtime/real", "ctl"),
+    "socket": ("application", "dev", "runtime/real"),
+    "ssl": ("application", "runtime/real", "ctl"),
     "starlette": ("runtime/real", "roles/admin"),
     "typer": ("ctl",),
     "uvloop": ("runtime/real",),

@@ -29,11 +29,12 @@ LAST_MS: Final = 253_402_300_799_000
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Shown to handlers, and in the audit.")]
 File = Annotated[Path, typer.Option(metavar="PATH", help="The auth.tokens-file of the nodes.")]
-_ROLE = "invoke, read, operate or admin. Repeatable."
-_SERVICE = "Limit the role invoke to this service. Repeatable."
+_ROLE = "invoke, serve, read, operate or admin. Repeatable."
+_SERVICE = "Limit the roles invoke and serve to this service. Repeatable."
+_APPLICATION = "Limit the role serve to this application."
 _EXPIRES = "A duration such as 90d, or a time such as 2030-01-31. [default: never]"
 
-app = noun("Tokens for the admin port and the ingress port.")
+app = noun("Tokens for the ports admin, ingress and workers.")
 
 
 def _columns(now_ms: int) -> Columns[TokenEntry]:
@@ -46,6 +47,7 @@ def _columns(now_ms: int) -> Columns[TokenEntry]:
         Column("SERVICES", "services", lambda token: token.services or None, ",".join),
         Column("EXPIRES", "expires", via("expires_at_ms", lambda at: Moment(at, is_planned=True))),
         Column("STATUS", "status", status),
+        Column("APPLICATION", "application", "application"),
     )
 
 
@@ -57,6 +59,7 @@ async def create(
     role: Annotated[list[str], typer.Option("--role", metavar="ROLE", help=_ROLE)],
     file: File,
     service: Annotated[list[str] | None, typer.Option(metavar="NAME", help=_SERVICE)] = None,
+    application: Annotated[str | None, typer.Option(metavar="NAME", help=_APPLICATION)] = None,
     expires: Annotated[str | None, typer.Option(metavar="WHEN", help=_EXPIRES)] = None,
 ) -> Report:
     """Add a token to the file, and print it. It cannot be shown again: the file has only its hash.
@@ -73,7 +76,7 @@ async def create(
     expires_at_ms = None if expires is None else _expiry(expires, session.times.now_ms)
     with parsing():
         roles, services = parse_roles(_words(role)), _words(service or [])
-        entry = TokenEntry(name, hash_of(token), roles, services, expires_at_ms)
+        entry = TokenEntry(name, hash_of(token), roles, services, expires_at_ms, application)
     with edited_tokens(file, may_create=True) as tokens:
         if any(known.name == name for known in tokens):
             raise CtlError(f"{file} has a token named {name}: revoke it, or choose another name")

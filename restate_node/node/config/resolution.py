@@ -30,6 +30,8 @@ from restate_node.types.options.choices import RetryKind, TlsMode
 from restate_node.types.options.ingress import IngressOptions
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import Entry, Setting, mapped, walk
+from restate_node.types.options.validation import is_loopback
+from restate_node.types.options.workers import WorkersOptions
 
 NAME_CHARACTERS_MAX = 128
 _JOINERS = {0x200C: None, 0x200D: None}
@@ -55,6 +57,7 @@ def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") ->
         placed,
         admin=replace(_bind(placed.admin, placed, admin_tls, loopback), tls_mode=admin_tls),
         ingress=replace(_bind(placed.ingress, placed, ingress_tls, loopback), tls_mode=ingress_tls),
+        workers=_bind_workers(placed, loopback),
         metadata_client=replace(
             placed.metadata_client,
             addresses=placed.metadata_client.addresses or (str(placed.advertised_address),),
@@ -153,6 +156,14 @@ def _bind(listener: Listener, node: NodeOptions, tls_mode: TlsMode, loopback: st
     )
 
 
+def _bind_workers(node: NodeOptions, loopback: str) -> WorkersOptions:
+    workers = node.workers
+    if workers.bind_port is None or workers.bind_ip is not None:
+        return workers
+    is_safe = node.auth.has_tokens or is_loopback(node.bind_ip)
+    return replace(workers, bind_ip=node.bind_ip if is_safe else loopback)
+
+
 def _url(tls_mode: TlsMode, host: str, port: int) -> str:
     scheme = "https" if tls_mode in (TlsMode.PREFER, TlsMode.REQUIRE) else "http"
     return f"{scheme}://{join_address(host, port)}/"
@@ -166,6 +177,8 @@ def _check_ports(options: NodeOptions) -> None:
     if Role.HTTP_INGRESS in options.roles:
         ingress = options.ingress
         listeners.append(("ingress.bind-port", str(ingress.bind_ip), ingress.bind_port))
+        if (workers := options.workers).bind_port is not None:
+            listeners.append(("workers.bind-port", str(workers.bind_ip), workers.bind_port))
     for (one, host, port), (other, second_host, second_port) in combinations(listeners, 2):
         overlap = host == second_host or host in _ANY_ADDRESS or second_host in _ANY_ADDRESS
         if port and port == second_port and overlap:

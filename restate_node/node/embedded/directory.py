@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
 from restate_node.node.marker import MARKER_FILE
 from restate_node.runtime.real.file_pieces import sync_directory
-from restate_node.runtime.real.sockets.unix_socket import remove_socket
+from restate_node.runtime.real.sockets.unix_socket import is_listening, remove_socket
 from restate_node.types.embedding import FABRIC_SOCKET, LINK_SOCKET, START_LOCK
 
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 """Much less than the next node needs to open its stores."""
 
 
@@ -41,22 +42,36 @@ def publish_sockets(home: Path, sockets: Path, resources: ExitStack) -> None:
     locked it. Raises OSError.
     """
     for name in (LINK_SOCKET, FABRIC_SOCKET):
-        if (home / name).is_symlink():  # The former node was killed.
-            with suppress(OSError):
-                remove_socket(former := (home / name).readlink())
-                former.parent.rmdir()
         (home / name).unlink(missing_ok=True)
         if sockets != home:
             (home / name).symlink_to(sockets / name)
         resources.callback((home / name).unlink, missing_ok=True)
 
 
-async def end_when_removed(home: Path, lock: int) -> None:
-    """End the process at once. People remove the directory to start afresh, maybe while this node
-    lingers. An orderly stop would then write into the directory of the next node.
+async def remove_former_sockets(home: Path) -> None:
+    """Clean up after a node that was killed. In a copy of a directory, the symbolic links lead to
+    the sockets of the original's node, which stay.
+    """
+    for name in (LINK_SOCKET, FABRIC_SOCKET):
+        with suppress(OSError):
+            former = (home / name).readlink()
+            (home / name).unlink()
+            if not await is_listening(former):
+                remove_socket(former)
+                former.parent.rmdir()
+
+
+async def watch_files(home: Path, lock: int, sockets: Path, stop: Callable[[str], None]) -> None:
+    """End the node when its directory or its socket is removed.
+
+    People remove the directory to start afresh, maybe while this node lingers. An orderly stop
+    would then write into the directory of the next node, so the process ends at once. A cleaner of
+    temporary files may remove only the socket: then the application starts another node.
     """
     held = os.fstat(lock)
     with suppress(FileNotFoundError):
-        while os.path.samestat(held, os.stat(home / START_LOCK)):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+        while os.path.samestat(held, os.stat(home / START_LOCK)):
+            if sockets != home and not (sockets / LINK_SOCKET).exists():
+                stop("its socket was removed")
+            await asyncio.sleep(POLL_S)
     os._exit(1)

@@ -1,7 +1,7 @@
 """Waits until an embedded node has no work, for `idle()` of scripts.
 
 All partitions are in this process, so one turn of the loop sees them at the same moment. A call
-between partitions is in the sender's outbox until it is in the receiver's log. Two equal looks
+between partitions is in the sender's outbox until it is in the receiver's log. Two equal polls
 cover the moment until the receiver has applied it.
 """
 
@@ -11,14 +11,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from restate_node.node.embedded.code import RunningCode
+from restate_node.node.embedded.running_code import RunningCode
 from restate_node.node.node import Node
 from restate_node.protocol.partition.outbox_table import messages_from
 from restate_node.protocol.partition.stages import Stage
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 
-LOOK_S: Final = 0.025
+POLL_S: Final = 0.025
 AT_REST: Final = (Stage.COMPLETED, Stage.PAUSED)
 
 
@@ -30,7 +30,7 @@ async def until_idle(node: Node, code: RunningCode, is_wanted: Callable[[], bool
         if now is not None and now == before:
             return
         before = now
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
 
 
 def _idle_at(node: Node) -> list[int] | None:

@@ -1,80 +1,102 @@
-"""Accepts the processes of an embedded node's application, and answers their requests.
+"""Accepts the processes of an embedded node's application. Each then gets a `LinkSession`.
 
-    first `JOIN` ─▶ `wishes` ─▶ the process builds its node ─▶ `serve` ─▶ all joins are answered
+    first `JOIN` ─▶ `first` ─▶ the process builds its node ─▶ `serve` ─▶ all joins are answered
                                         └─ that fails ─▶ `refuse` ─▶ all joins get the reason
 
-A node that no process uses any more gives way to a process of another release, or with other
-wishes. One that is in use refuses another release, and keeps its options.
+A node without a process that runs handlers gives way to one with other options. One that is in use
+keeps its options. Only a node without any process gives way to another release.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
 
 import msgspec
 import structlog
 
 from restate_node import __version__
-from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.node.embedded.code import OtherApplication, RunningCode
 from restate_node.node.embedded.idleness import until_idle
 from restate_node.node.embedded.log_relay import LogRelay
-from restate_node.node.node import Node
-from restate_node.roles.admin.discovery import DiscoveryFailed
-from restate_node.roles.admin.registry import RegistryRefused
-from restate_node.runtime.asgi import TICKET, WHOLE_BODY, AsgiApplication
-from restate_node.runtime.asgi_calls import request_scope
-from restate_node.runtime.ports import StoreError
-from restate_node.runtime.real.link.connection import LinkConnection
-from restate_node.runtime.real.link.requests import answer_with, respond
-from restate_node.runtime.real.link.stream import LinkStream, StreamBroken
+from restate_node.node.embedded.running_code import RunningCode
+from restate_node.node.linking.apis import LinkApis
+from restate_node.node.linking.session import LinkSession, NotAdmitted
+from restate_node.runtime.asgi import Scope
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import respond
+from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types import embedding
-from restate_node.types.embedding import REFUSED, STOPPING, Joining, NodeWishes
+from restate_node.types.embedding import EmbeddedOptions, LocalJoining
+from restate_node.types.link import (
+    JOIN,
+    LEFT,
+    LOG,
+    NOT_NOW,
+    REFUSED,
+    Accepted,
+    Joined,
+    Joining,
+    Offer,
+)
+from restate_node.workers.link_exchange import LinkedProcess
+from restate_node.workers.worker import Worker, WorkerOrigin
 
 logger = structlog.get_logger(__name__)
-
-NOT_REGISTERED: Final = (DiscoveryFailed, RegistryRefused, MetadataError, StoreError)
 
 
 @dataclass(frozen=True, slots=True)
 class Serving:
     """The parts of a node that is ready."""
 
-    node: Node
+    apis: LinkApis
     code: RunningCode
-    ingress: AsgiApplication
-    runs_with: Callable[[NodeWishes], bool]
+    runs_with: Callable[[EmbeddedOptions], bool]
 
 
-class _Release(msgspec.Struct):
-    """The field of `Joining` that all releases have."""
+class _Employer:
+    """The `Employer` of one process."""
 
-    release: str
+    def __init__(self, serving: Serving, joining: LocalJoining) -> None:
+        self._node, self._code = serving.apis.node, serving.code
+        self._origin = WorkerOrigin(
+            name=f"{joining.host}:{joining.pid}", since_ms=self._node.clock.unix_ms()
+        )
+        self.stop_timeout_s = 0.0
+
+    async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
+        self.stop_timeout_s = offer.stop_timeout_s
+        return await self._code.add(process, offer, self._origin)
+
+    def withdraw(self, worker: Worker) -> None:
+        self._code.remove(worker)
+
+    async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
+        await until_idle(self._node, self._code, lambda: not stream.is_over)
+        respond(stream, 200)
 
 
 class Links:
     """All links of the node, from before it is built until it has stopped."""
 
-    def __init__(self, log: LogRelay, stop: Callable[[str], None]) -> None:
+    def __init__(self, log: LogRelay, lock: int, stop: Callable[[str], None]) -> None:
         self._log = log
+        self._lock_inode = os.fstat(lock).st_ino
         self._stop = stop
         self._tasks = TaskCenter(tasks_max=1 << 30)
         """Not those of the node: these begin earlier, and end later."""
         self._links: set[LinkConnection] = set()
-        self._users: set[LinkConnection] = set()
+        self._users: dict[LinkConnection, LocalJoining] = {}
         """The links whose processes have joined, or wait for that."""
+        self._sessions: dict[LinkConnection, tuple[LinkSession, _Employer]] = {}
         self._joins: set[LinkStream] = set()
         self._serving = Watch[Serving | None](None)
         self._last_answer: tuple[int, str] | None = None
-        self._call_count = 0
         self.count = Watch(0)
-        self.wishes = Watch[NodeWishes | None](None)
+        self.first = Watch[LocalJoining | None](None)
 
     @property
     def has_served(self) -> bool:
@@ -83,9 +105,9 @@ class Links:
     def accept(self) -> LinkConnection:
         """The protocol for a new connection."""
         link = LinkConnection(self._on_request)
+        link.at_close.append(lambda: self._forget(link))
         self._links.add(link)
         self.count.set(len(self._links))
-        self._spawn("link", self._follow(link))
         return link
 
     def serve(self, serving: Serving) -> None:
@@ -94,126 +116,90 @@ class Links:
 
     def refuse(self, reason: str | None) -> None:
         """Admit no further process. Without a reason they try again, and start another node."""
-        self._last_answer = (STOPPING, "") if reason is None else (REFUSED, reason)
+        self._last_answer = (NOT_NOW, "") if reason is None else (REFUSED, reason)
         for stream in self._joins:
             respond(stream, *self._last_answer)
 
+    async def drain(self) -> None:
+        """Begin no further attempt, and give the running steps their time to end."""
+        leaving = [(one.withdraw(), employer) for one, employer in self._sessions.values()]
+        time_s = max((employer.stop_timeout_s for _, employer in leaving), default=0)
+
+        await wait_at_most(time_s, asyncio.gather(*(one.drain() for one, _ in leaving if one)))
+
     async def close(self) -> None:
         """End all links. Their processes repeat open calls at the next node."""
-        for link in self._links:
-            link.close()
+        for link in list(self._links):
+            link.close(LEFT)
         await self._tasks.stop(timeout_s=1)
 
-    def _spawn(self, name: str, activity: Coroutine[Any, Any, None]) -> None:
-        self._tasks.spawn(TaskKind.REQUEST, name, activity)
-
-    async def _follow(self, link: LinkConnection) -> None:
-        await link.closed.wait()
+    def _forget(self, link: LinkConnection) -> None:
         self._links.discard(link)
-        self._users.discard(link)
+        self._users.pop(link, None)
+        self._sessions.pop(link, None)
         self.count.set(len(self._links))
-        await self._withdraw(link)
 
     def _on_request(self, link: LinkConnection, stream: LinkStream) -> None:
-        serving, path = self._serving.value, stream.head[1]
-        if path == embedding.LOG:
+        path = stream.head[1]
+        if path == LOG:
             self._log.add_reader(stream)
-        elif path == embedding.JOIN:
-            self._spawn("join", self._answer_join(link, stream))
-        elif serving is None:
-            stream.abort()
-        elif path == embedding.LEAVE:
-            self._spawn("leave", self._leave(link, stream))
-        elif path == embedding.IDLE:
-            self._spawn("idle", self._answer_idle(serving, stream))
+        elif link in self._sessions:
+            self._sessions[link][0].answer(stream)
+        elif path == JOIN:
+            self._tasks.spawn(TaskKind.REQUEST, "join", self._answer_join(link, stream))
         else:
-            self._spawn("call", self._call(serving, stream))
+            stream.abort()
 
-    # ------------------------------------------------------------ joining and leaving
+    # ------------------------------------------------------------ joining
 
     async def _answer_join(self, link: LinkConnection, stream: LinkStream) -> None:
         self._joins.add(stream)
         try:
-            answer = await self._join(link, await stream.receive_all())
-            respond(stream, *answer)
+            await self._join(link, await stream.receive_all())
+            respond(stream, 200, msgspec.json.encode(Joined(os.getpid())))
+        except NotAdmitted as refusal:
+            respond(stream, refusal.status, str(refusal))
         except StreamBroken:
             pass
-        except OtherApplication as error:
-            respond(stream, REFUSED, str(error))
-        except NOT_REGISTERED as error:
-            respond(stream, REFUSED, f"the application cannot be registered: {error}")
         finally:
             self._joins.discard(stream)
             stream.abort()
 
-    async def _join(self, link: LinkConnection, body: bytes) -> tuple[int, str]:
+    async def _join(self, link: LinkConnection, body: bytes) -> None:
+        """Raises NotAdmitted, StreamBroken."""
         if self._last_answer is not None:
-            return self._last_answer
-        is_in_use = any(user.is_open for user in self._users)
-        if (release := msgspec.json.decode(body, type=_Release).release) != __version__:
-            if not is_in_use:
-                return self._give_way("an application of another release has started")
-            return REFUSED, (
+            raise NotAdmitted(*self._last_answer)
+        if (release := msgspec.json.decode(body, type=Joining).release) != __version__:
+            if not self._users:
+                raise self._give_way("an application of another release has started")
+            raise NotAdmitted(
+                REFUSED,
                 f"processes with restate-node {__version__} use this directory, and this one has "
-                f"{release}: stop them first"
+                f"{release}: stop them first",
             )
-        joining = msgspec.json.decode(body, type=Joining)
-        self._users.add(link)
-        self.wishes.set(self.wishes.value or joining.wishes)
+        joining = msgspec.json.decode(body, type=LocalJoining)
+        if joining.lock_inode != self._lock_inode:
+            raise NotAdmitted(NOT_NOW, "this is the node of another directory")
+        is_in_use = any(user.options is not None for user in self._users.values())
+        if link.is_open:
+            self._users[link] = joining
+        self.first.set(self.first.value or joining)
         serving = await self._serving.until(bool)
         assert serving is not None
-        if not serving.runs_with(joining.wishes):
+        if not link.is_open:
+            raise StreamBroken
+        if joining.options is not None and not serving.runs_with(joining.options):
             if not is_in_use:
-                return self._give_way("the application has other options")
-            if joining.wishes != NodeWishes():
+                raise self._give_way("the application has other options")
+            if joining.options != EmbeddedOptions():
                 logger.warning(
                     "the node keeps the options that it was started with",
                     remedy="stop all processes of the application, and start them again",
                 )
-        await serving.code.add(link, joining)
-        return 200, str(os.getpid())
+        employer = _Employer(serving, joining)
+        self._sessions[link] = LinkSession(link, serving.apis, employer, self._tasks), employer
 
-    def _give_way(self, reason: str) -> tuple[int, str]:
+    def _give_way(self, reason: str) -> NotAdmitted:
         self._stop(reason)
-        self._last_answer = STOPPING, ""
-        return self._last_answer
-
-    async def _leave(self, link: LinkConnection, stream: LinkStream) -> None:
-        """The end of its request makes an SDK suspend, once the running steps are done."""
-        self._spawn("withdrawal", self._withdraw(link))
-        await asyncio.sleep(0)
-        for attempt in list(link.asked.values()):
-            attempt.finish()
-        for attempt in list(link.asked.values()):
-            await attempt.ended()
-        respond(stream, 200)
-
-    async def _withdraw(self, link: LinkConnection) -> None:
-        if (serving := self._serving.value) is not None:
-            try:
-                await serving.code.remove(link)
-            except NOT_REGISTERED as error:
-                logger.error("remaining processes not registered", reason=str(error))
-
-    # ------------------------------------------------------------ calls
-
-    async def _answer_idle(self, serving: Serving, stream: LinkStream) -> None:
-        await until_idle(serving.node, serving.code, lambda: not stream.is_over)
-        respond(stream, 200)
-
-    async def _call(self, serving: Serving, stream: LinkStream) -> None:
-        calls_max = serving.node.live.options.ingress.concurrent_api_requests_limit
-        if self._call_count >= calls_max:
-            respond(stream, 503, f"more than {calls_max} requests at once: try again later")
-            stream.abort()
-            return
-        method, path, headers = stream.head
-        scope = request_scope(method, path, headers)
-        scope[TICKET] = bytes.fromhex(dict(headers)[embedding.TICKET_HEADER])
-        if (body := stream.whole_body()) is not None:
-            scope[WHOLE_BODY] = body
-        self._call_count += 1
-        try:
-            await answer_with(serving.ingress, scope, stream)
-        finally:
-            self._call_count -= 1
+        self._last_answer = NOT_NOW, ""
+        return NotAdmitted(*self._last_answer)

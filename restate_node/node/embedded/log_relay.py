@@ -12,7 +12,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
-from restate_node.runtime.real.link.stream import LinkStream
+from restate_node.runtime.link.stream import LinkStream
 
 LINES_MAX: Final = 1000
 """The newest lines wait while no process reads."""

@@ -7,21 +7,28 @@ grown into a cluster. Variables such as `RESTATE_BASE_DIR` do not apply: they ar
 from __future__ import annotations
 
 import json
+import os
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, cast
 
+import msgspec
+
 from restate_node.node.config.loading import LoadedConfig, load_config
 from restate_node.node.config.sources import read_text
 from restate_node.node.reloading.reloader import ConfigFile
+from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.types.embedding import FABRIC_SOCKET, NodeWishes
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.embedding import FABRIC_SOCKET, EmbeddedOptions
 from restate_node.types.nodes import Role
 
 LOOPBACK: Final = "127.0.0.1"
 DEFAULTS: Final = {"default-num-partitions": "4", "log-filter": "warn"}
 """One process serves all partitions, and each costs memory and time at the start."""
 MAPPING_NAME: Final = "config="
+LAST_RUN_FILE: Final = ".last-run"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +41,11 @@ class EmbeddedConfig:
     addresses: dict[str, ListenAddress]
 
 
-def config_text(wishes: NodeWishes) -> str:
+def config_text(given: EmbeddedOptions) -> str:
     """`config=` as TOML. Raises OSError, UnicodeDecodeError."""
-    if isinstance(wishes.config, str):
-        return read_text(wishes.config)
-    return "\n".join(_pairs(wishes.config or {}))
+    if isinstance(given.config, str):
+        return read_text(given.config)
+    return "\n".join(_pairs(given.config or {}))
 
 
 def _pairs(table: dict[str, Any]) -> list[str]:
@@ -53,9 +60,9 @@ def _toml(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def load_embedded(home: Path, sockets: Path, wishes: NodeWishes) -> EmbeddedConfig:
+def load_embedded(home: Path, sockets: Path, given: EmbeddedOptions) -> EmbeddedConfig:
     """`sockets` is the directory of the node's sockets. Raises ConfigError."""
-    own, path = f"unix:{sockets / FABRIC_SOCKET}", wishes.config
+    own, path = f"unix:{sockets / FABRIC_SOCKET}", given.config
     fixed = {
         "config-file": path if isinstance(path, str) else MAPPING_NAME,
         "base-dir": home.parent,
@@ -66,7 +73,7 @@ def load_embedded(home: Path, sockets: Path, wishes: NodeWishes) -> EmbeddedConf
         "listen-mode": "all",
         "advertised-address": own,
     }
-    ports = {"admin": wishes.page, "ingress": wishes.ingress}
+    ports = {"admin": given.page, "ingress": given.ingress}
     addresses = {name: ListenAddress(LOOPBACK, port) for name, port in ports.items() if port}
     variables = {
         f"RESTATE_{name.upper()}__BIND_ADDRESS": f"{LOOPBACK}:{port or 0}"
@@ -76,11 +83,11 @@ def load_embedded(home: Path, sockets: Path, wishes: NodeWishes) -> EmbeddedConf
 
     def read(_: str) -> str:
         nonlocal text
-        text = config_text(wishes)
+        text = config_text(given)
         return text
 
-    given = load_config(argv, variables, read).given if wishes.config else frozenset[str]()
-    argv += (f"--{key}={value}" for key, value in DEFAULTS.items() if key not in given)
+    keys = load_config(argv, variables, read).given if given.config else frozenset[str]()
+    argv += (f"--{key}={value}" for key, value in DEFAULTS.items() if key not in keys)
     loaded = load_config(argv, variables, read)
     alone = replace(loaded.options.metadata_client, addresses=(own,))
     return EmbeddedConfig(
@@ -88,3 +95,29 @@ def load_embedded(home: Path, sockets: Path, wishes: NodeWishes) -> EmbeddedConf
         ConfigFile(path, text, argv, variables) if isinstance(path, str) else None,
         addresses,
     )
+
+
+class _LastRun(msgspec.Struct, frozen=True):
+    options: EmbeddedOptions
+    working_directory: str
+
+
+def remember_run(disk: Disk, given: EmbeddedOptions) -> None:
+    """Keep the options for a start by a process that only calls. A full disk keeps older ones."""
+    with suppress(StoreError, OSError):
+        content = msgspec.json.encode(_LastRun(given, os.getcwd()))
+        if disk.read_file(LAST_RUN_FILE) != content:
+            disk.write_file(LAST_RUN_FILE, content)
+
+
+def resume_last_run(home: Path) -> EmbeddedOptions:
+    """The options of the last run. This process changes into its working directory, to which the
+    paths among them are relative.
+    """
+    try:
+        last = msgspec.json.decode((home / LAST_RUN_FILE).read_bytes(), type=_LastRun)
+    except (FileNotFoundError, *UNDECODABLE):
+        return EmbeddedOptions()
+    with suppress(OSError):
+        os.chdir(last.working_directory)
+    return last.options

@@ -42,7 +42,7 @@ def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
         return "several members need Linux: set members = 1"
     if options.use_random_ports:
         return None
-    own_ports = {options.admin.bind_port, options.ingress.bind_port}
+    own_ports = {options.admin.bind_port, options.ingress.bind_port, options.workers.bind_port}
     for number in plan.further:
         port = port_of(options, number)
         if port > PORT_MAX or port in own_ports:

@@ -6,6 +6,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from restate_node import RESTATE_VERSION, __version__
+from restate_node.access.gate import Gate
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
 from restate_node.node.replays import replay_checks
@@ -19,6 +20,7 @@ from restate_node.roles.admin.grpc.deployment_service import DeploymentService
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.invocation_control import InvocationControl
+from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
 from restate_node.roles.admin.registry import SchemaRegistry
@@ -43,24 +45,24 @@ OPERATOR_CHARACTERS_MAX = 128
 """Of the name that `restatectl` claims: each invocation that it changes stores it."""
 
 
-def admin_api(node: Node) -> AsgiApplication:
-    """The admin API of a node that is ready."""
-    assert node.ports.services is not None, "an admin node can call services"
+def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
+    """The admin API of a node that is ready, by default behind the gate of the admin port."""
     ingress = node.options.ingress.advertised_address
     registry = _registry(node)
     return AdminApplication(
         AdminSources(
             about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
             defaults=node.live.handler_defaults,
-            gate=node.live.gates.admin,
+            gate=gate or node.live.gates.admin,
             nodes=node.cache.nodes,
             registry=registry,
-            services=node.ports.services,
+            services=node.workers,
             patcher=StatePatcher(node.cache, node.parts.membership, node.fabric),
             controls=_controls(node),
             schedules=schedule_control(node, node.ports.stream()),
             replays=ReplayRoutes(replay_checks(node), _controls(node)),
             batches=BatchRoutes(_batches(node), _query_engine(node)),
+            listed=InvocationList(node.parts.calls, node.cache.partition_table),
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
@@ -126,10 +128,8 @@ def deployment_service(node: Node) -> DeploymentService:
 
 
 def _registry(node: Node) -> SchemaRegistry:
-    services = node.ports.services
-    assert services is not None, "an admin node can call services"
     rng = node.ports.stream()
-    return SchemaRegistry(node.cache, node.client, services, node.clock, rng, node.synchronize)
+    return SchemaRegistry(node.cache, node.client, node.workers, node.clock, rng, node.synchronize)
 
 
 def _batches(node: Node) -> Batches:

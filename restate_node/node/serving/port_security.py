@@ -44,6 +44,8 @@ class PortSecurity:
             "admin": options.admin.tls_mode or options.tls.mode,
             "ingress": options.ingress.tls_mode or options.tls.mode,
         }
+        if options.workers.bind_port is not None:
+            self._modes["workers"] = options.workers.tls_mode or options.tls.mode
         is_off = set(self._modes.values()) == {TlsMode.OFF}
         self.certificates = None if is_off else Certificates(options.tls)
 
@@ -60,7 +62,7 @@ class PortSecurity:
         )
 
     def clients_port(self, name: str) -> TlsPort | None:
-        """The TLS settings of the port `admin` or `ingress`."""
+        """The TLS settings of the port `admin`, `ingress` or `workers`."""
         mode, certificates = self._modes[name], self.certificates
         if certificates is None or mode is TlsMode.OFF:
             return None
@@ -77,6 +79,7 @@ class PortSecurity:
             f"{address} ({name})"
             for name, address in addresses.items()
             if address.host in ANY_HOST
+            and name != "workers"  # Beyond loopback, it always requires tokens.
             and self._modes[name] is not TlsMode.REQUIRE
             and modes.get(name) is not AuthMode.REQUIRE
             and not (name == "fabric" and self._secret is not None and self._secret.is_required)

@@ -2,14 +2,15 @@
 
     {"sub": "ada", "roles": ["read", "invoke:Cart", "staff"], "exp": 1900000000}
 
-`invoke:Cart` is the role invoke for one service. Other words, such as `staff`, are ignored.
+`invoke:Cart` is the role invoke for one service, and `serve:shop` the role serve for one
+application. Other words, such as `staff`, are ignored.
 
 Used by `protocol.access.keyring`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from typing import Any, Final, cast
 from unicodedata import category
 
@@ -19,7 +20,7 @@ from restate_node.types.options.auth import JwtOptions
 
 NAME_CHARACTERS_MAX: Final = 256
 CLAIMED_CHARACTERS_MAX: Final = 512
-_OF_SERVICE: Final = f"{AccessRole.INVOKE}:"
+_LIMITED: Final = (AccessRole.INVOKE, AccessRole.SERVE)
 _OTHER_NAMES: Final = ("sub", "client_id", "azp")
 """For a token without the name claim: those of programs have no `email`."""
 _JOINERS: Final = "\u200c\u200d"
@@ -39,12 +40,16 @@ def principal_of(claims: Mapping[str, Any], options: JwtOptions) -> Principal:
     written, prefix = _words(_claim(claims, options.roles_claim)), options.role_prefix
     words = {word.removeprefix(prefix) for word in written if word.startswith(prefix)}
     roles = with_included(role for role in AccessRole if role in words)
-    services = {word.removeprefix(_OF_SERVICE) for word in words if word.startswith(_OF_SERVICE)}
+    services, applications = (_limit(role, roles, words) for role in _LIMITED)
+    roles |= {role for role, limit in zip(_LIMITED, (services, applications), strict=True) if limit}
     claimed = " ".join(written)[:CLAIMED_CHARACTERS_MAX] or f"none in {options.roles_claim}"
-    expires_ms = int(expires_s * 1000)
-    if not services or AccessRole.INVOKE in roles:
-        return Principal(name, roles, None, expires_ms, claimed)
-    return Principal(name, roles | {AccessRole.INVOKE}, frozenset(services), expires_ms, claimed)
+    return Principal(name, roles, services, int(expires_s * 1000), claimed, applications)
+
+
+def _limit(role: AccessRole, roles: Set[AccessRole], words: Set[str]) -> frozenset[str] | None:
+    """The names after `role:`. None if there are none, or if the role is also there alone."""
+    names = {word.removeprefix(f"{role}:") for word in words if word.startswith(f"{role}:")}
+    return None if role in roles else frozenset(names) or None
 
 
 def _name(claims: Mapping[str, Any], name_claim: str) -> str:

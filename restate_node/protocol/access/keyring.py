@@ -94,7 +94,9 @@ class Keyring:
 def _principal(token: TokenEntry) -> Principal:
     expires_at_ms = NEVER_MS if token.expires_at_ms is None else token.expires_at_ms
     services = frozenset(token.services) or None
-    return Principal(token.name, with_included(token.roles), services, expires_at_ms)
+    applications = None if token.application is None else frozenset((token.application,))
+    roles = with_included(token.roles)
+    return Principal(token.name, roles, services, expires_at_ms, applications=applications)
 
 
 def _expired(principal: Principal) -> Stranger:

@@ -1,7 +1,8 @@
 """Callers, and what they may do.
 
     admin ─┬▶ operate ─▶ read          each role includes those to its right
-           └▶ invoke
+           ├▶ invoke
+           └▶ serve
 
 Driven by `access.gate`.
 """
@@ -23,6 +24,7 @@ _INCLUDED: Final = {
     AccessRole.OPERATE: (AccessRole.OPERATE, AccessRole.READ),
     AccessRole.READ: (AccessRole.READ,),
     AccessRole.INVOKE: (AccessRole.INVOKE,),
+    AccessRole.SERVE: (AccessRole.SERVE,),
 }
 
 
@@ -49,10 +51,12 @@ class Principal(msgspec.Struct, frozen=True):
     roles: frozenset[AccessRole]
     """With all roles that these include."""
     services: frozenset[str] | None = None
-    """The only services that it may invoke. None: all."""
+    """The only services that it may invoke or serve. None: all."""
     expires_at_ms: int = NEVER_MS
     claimed: str | None = None
     """The roles as a signed token has them, also those that mean nothing here."""
+    applications: frozenset[str] | None = None
+    """The only applications that it may serve. None: all."""
 
     def denial(self, role: AccessRole, service: str | None = None) -> Denial | None:
         """Why it may not act in that role, for that service if one is named; None if it may."""
@@ -61,6 +65,13 @@ class Principal(msgspec.Struct, frozen=True):
         if self.services is None or service is None or service in self.services:
             return None
         return self._lack(f"{role} for {service[:_SERVICE_CHARACTERS_MAX]}")
+
+    def denial_to_serve(self, application: str, services: Iterable[str]) -> Denial | None:
+        """Why it may not serve these services of that application; None if it may."""
+        if self.applications is not None and application not in self.applications:
+            return self._lack(f"serve for the application {application[:_SERVICE_CHARACTERS_MAX]}")
+        wanted = (None, *sorted(services)) if self.services is not None else (None,)
+        return next(filter(None, (self.denial(AccessRole.SERVE, one) for one in wanted)), None)
 
     def _lack(self, wanted: str) -> Denial:
         reason = f"this needs the role {wanted}, which {self.name} does not have"

@@ -249,7 +249,8 @@ class Code(Enum):
         "The newest time that can be restored is over five seconds late, or there is none, "
         "although nothing fails.",
         "Usually the first full backup is under way, or the uploader catches up after an outage. "
-        "If it lasts, the way to the destination is too slow.",
+        "If it lasts, the way to the destination is too slow, or the uploader works alone: its "
+        "log then says why it [takes over the logs of a leader](backup.md#uploads).",
     )
     BACKUP_UNVERIFIED = (
         "The last [verification](backup.md#how-the-cluster-proves-its-backup) has found a problem, "

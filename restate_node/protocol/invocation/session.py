@@ -237,6 +237,17 @@ class Session:
         assert self._begin is None, "nothing was sent yet"
         self.may_send = False
 
+    @property
+    def reports_waits(self) -> bool:
+        """Whether the SDK says what its handler waits for."""
+        return self._version >= _AWAITING_SINCE
+
+    @property
+    def has_open_steps(self) -> bool:
+        """Whether any step has no result yet, awaited or not."""
+        begun = sum(entry.kind == MessageType.RUN_COMMAND for entry in self._steps)
+        return begun > len(self._steps) - begun + len(self._ended_steps)
+
     def open_step(self, point: AwaitPoint) -> Step | None:
         """The first awaited step that has no result yet."""
         return open_step(point, self._steps, self._ended_steps, self._codec)

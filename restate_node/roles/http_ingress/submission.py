@@ -26,7 +26,6 @@ from restate_node.runtime.memory_budget import SMALL_BYTES, Share
 from restate_node.runtime.piece_window import PieceWindow
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Feature
-from restate_node.types.embedding import SERIES_BYTES
 from restate_node.types.execution.invocations import (
     Header,
     Invocation,
@@ -47,6 +46,7 @@ from restate_node.types.execution.large_values import (
 from restate_node.types.execution.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.introspection import SYS_INVOCATION_STATUS
+from restate_node.types.link import SERIES_BYTES
 from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.messages.invocations import (
     Attached,

@@ -18,6 +18,7 @@ from restate_node.types.execution.selections import Selection
 
 PLAN_PATH: Final = "/internal/batches/plan"
 APPLY_PATH: Final = "/internal/batches/apply"
+"""`node.cancel` of applications uses it, too, so later releases must keep it."""
 SUBJECTS_MAX: Final = 100
 """In one part. The audit trail names them all."""
 BATCH_BITS: Final = 53

@@ -87,3 +87,7 @@ class AuthOptions:
     networks: Annotated[NetworkOptions, table("Roles for clients without a token.")] = field(
         default_factory=NetworkOptions
     )
+
+    @property
+    def has_tokens(self) -> bool:
+        return self.tokens_file is not None or self.jwt.is_on

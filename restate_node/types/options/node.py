@@ -40,6 +40,7 @@ from restate_node.types.options.settings import (
 from restate_node.types.options.tls import SECRET, SECRET_REQUIRED, TlsOptions
 from restate_node.types.options.tracing import TracingOptions
 from restate_node.types.options.worker import WorkerOptions
+from restate_node.types.options.workers import WorkersOptions
 
 PARTITIONS_MAX = 65_535
 
@@ -194,6 +195,9 @@ class NodeOptions:
     ingress: Annotated[IngressOptions, table("Where clients call services.")] = field(
         default_factory=IngressOptions
     )
+    workers: Annotated[WorkersOptions, table("Where workers connect.")] = field(
+        default_factory=WorkersOptions
+    )
     networking: Annotated[NetworkingOptions, table("Connections between nodes.")] = field(
         default_factory=NetworkingOptions
     )
@@ -211,9 +215,14 @@ class NodeOptions:
 
     @property
     def checks_tokens(self) -> bool:
-        return self.auth_modes != (AuthMode.OFF, AuthMode.OFF)
+        return self.auth_modes != (AuthMode.OFF, AuthMode.OFF) or self.workers_need_tokens
+
+    @property
+    def workers_need_tokens(self) -> bool:
+        """Whatever the modes are, they do as soon as the node knows tokens."""
+        return self.workers.bind_port is not None and self.auth.has_tokens
 
     @property
     def has_tls(self) -> bool:
-        modes = {self.tls.mode, self.admin.tls_mode, self.ingress.tls_mode}
+        modes = {self.tls.mode, self.admin.tls_mode, self.ingress.tls_mode, self.workers.tls_mode}
         return not modes <= {TlsMode.OFF, None}

@@ -8,13 +8,13 @@ check its options against the same rules.
 from __future__ import annotations
 
 import re
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 from restate_node.types.execution.hook_names import parse_hook_name
 from restate_node.types.moments import parse_moment_ms
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
-from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import out_of_bounds, walk
 from restate_node.types.snapshots import parse_destination
@@ -27,7 +27,7 @@ def validate(options: NodeOptions) -> list[str]:
     """One line for each violated bound or relation. Empty if the options are valid."""
     found = [out_of_bounds(key, about, value) for key, about, value in walk(options)]
     bounds = [problem for problem in found if problem]
-    checks = (_relations, _texts, _tls, _auth, _networks)
+    checks = (_relations, _texts, _tls, _auth, _networks, _workers)
     return bounds + [problem for check in checks for problem in check(options)]
 
 
@@ -113,6 +113,28 @@ def _tls(options: NodeOptions) -> list[str]:
         ),
     ]
     return [line for holds, line in rules if not holds]
+
+
+def _workers(options: NodeOptions) -> list[str]:
+    """Without tokens, the port must neither be reachable from outside, nor lead around a gate."""
+    workers = options.workers
+    if workers.bind_port is None or options.auth.has_tokens:
+        return []
+    if AuthMode.REQUIRE in options.auth_modes:
+        return ["workers.bind-port: set auth.tokens-file or [auth.jwt], as other ports need tokens"]
+    if workers.bind_ip is None or is_loopback(workers.bind_ip):
+        return []
+    return [
+        f"workers.bind-ip = {workers.bind_ip}: beyond loopback, workers need tokens: "
+        "set auth.tokens-file or [auth.jwt]"
+    ]
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def _auth(options: NodeOptions) -> list[str]:

@@ -14,9 +14,8 @@ from typing import Any, cast
 import pytest
 import zstandard
 
-from restate_node.runtime.real.link.connection import LinkConnection
-from restate_node.runtime.real.link.stream import LinkStream, StreamBroken
-from restate_node.runtime.real.link.transport import LinkTransport
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.real.services.function_clients import LambdaOptions
 from restate_node.runtime.real.services.functions import LambdaTransport
 from restate_node.runtime.real.services.transport import RealServiceTransport
@@ -30,7 +29,13 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerGone, ServiceCall, SimServices
-from restate_node.types.embedding import APPLICATION_URI
+from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.watch import Watch
+from restate_node.types.execution.schema import Schema
+from restate_node.types.ids import Version
+from restate_node.workers.link_exchange import LinkedProcess
+from restate_node.workers.pool import WorkerPool
+from restate_node.workers.worker import Worker
 from tests.runtime.function_api import answer, function_api
 from tests.runtime.service_servers import ServerPlan, http1_server, http2_server
 
@@ -173,9 +178,14 @@ async def link_site() -> AsyncIterator[Site]:
 
     ends = [await loop.create_unix_connection(new_link, sock=end) for end in socket.socketpair()]
     (_, near), (_, far) = ends
-    transport, address = LinkTransport(Unsigned(), [near]), EndpointAddress(APPLICATION_URI)
+    centre = TaskCenter()
+    transport = WorkerPool(None, Watch(Schema(Version(0))), centre)
+    address = EndpointAddress("connect://site")
+    transport.local.add(Worker(LinkedProcess(near, Unsigned()), address.uri, frozenset(), None))
     yield Site(transport, address, address, services)
     await transport.close()
+    await centre.stop(timeout_s=1)
+    near.close()
     far.close()
     services.let_go.set()
     await asyncio.gather(asyncio.sleep(0), *tasks)

@@ -38,13 +38,17 @@ PAUSES_AT_ONCE: Final = 32
 
 
 async def pause_misfits(
-    checks: Checks, controls: InvocationControl, deployment: str, program: str = "restatectl"
+    checks: Checks,
+    controls: InvocationControl,
+    deployment: str,
+    program: str = "restatectl",
+    skip: Sequence[str] = (),
 ) -> list[str]:
     """Returns one line for each kind of misfit, with the command that helps, which begins with
     `program`. Raises as `Checks`.
     """
     address = address_of_deployment(checks.deployment(deployment))
-    report, wanted = CheckReport(), CheckDeployment(source=deployment)
+    report, wanted = CheckReport(), CheckDeployment(source=deployment, skip=tuple(skip))
     resumed, held = 0, list[str]()
 
     async def resume(journal: Journal, verdict: Verdict) -> Verdict:

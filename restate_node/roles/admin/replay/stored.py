@@ -32,6 +32,7 @@ ENTRY_BYTES: Final = 128
 """The memory of an entry besides its payload."""
 COMPLETED: Final = STAGES[Stage.COMPLETED].text
 _OPEN: Final = tuple(sorted({facts.text for facts in STAGES.values()} - {COMPLETED}))
+_AT_WORK: Final = tuple(text for text in _OPEN if text != STAGES[Stage.PAUSED].text)
 _COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id", "target_handler_name")
 _LISTED: Final = (*_COUNTED, "target_service_ty", "id", "created_at")
 
@@ -101,6 +102,18 @@ class StoredInvocations:
                 following = replace(first, reading=Reading.BY_KEY, after=page.after)
                 request = None if page.after is None else following
         return counts
+
+    async def has_work(self, services: tuple[str, ...] | None) -> bool:
+        """Whether an invocation of these services, or of any, is neither completed nor paused."""
+        for partition in self.partitions:
+            request: ReadRows | None = replace(_listing(partition, _AT_WORK), services=services)
+            while request is not None:
+                page = await self._rows(request)
+                for one in map(Listed._make, page.rows):
+                    if one.status in _AT_WORK and (services is None or one.service in services):
+                        return True
+                request = None if page.after is None else replace(request, after=page.after)
+        return False
 
     @asynccontextmanager
     async def journal(self, invocation: RawInvocationId) -> AsyncGenerator[Journal | None]:

@@ -5,7 +5,7 @@
     /deployments …                                   rest.deployments
     /deployments/check …                             rest.replays
     /services …                                      rest.services
-    /invocations …                                   rest.invocations
+    /invocations …                                   rest.invocations, rest.invocation_pages
     /internal/batches …                              rest.batch_routes
     /schedules …                                     rest.schedules
     /limits/rules /vqueues …                         rest.limits
@@ -37,6 +37,7 @@ from starlette.routing import Match, Route
 
 from restate_node.access.gate import Gate
 from restate_node.roles.admin.flow_control import FlowControl
+from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.batch_routes import BatchRoutes
 from restate_node.roles.admin.rest.cluster import (
@@ -52,6 +53,7 @@ from restate_node.roles.admin.rest.exchange import (
     json_response,
 )
 from restate_node.roles.admin.rest.guard import closed, forbidden, guarded
+from restate_node.roles.admin.rest.invocation_pages import InvocationPages
 from restate_node.roles.admin.rest.invocations import Controls, Invocations
 from restate_node.roles.admin.rest.limits import LimitHandlers
 from restate_node.roles.admin.rest.paths import AdminPath, describe, paths_of
@@ -91,6 +93,7 @@ class AdminSources:
     """Answers `POST /query`; None: this node serves no queries."""
     schedules: ScheduleControl | None = None
     replays: ReplayRoutes | None = None
+    listed: InvocationList | None = None
     batches: BatchRoutes | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
@@ -159,6 +162,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         *(paths_of(sources.replays) if sources.replays else ()),
         *paths_of(deployments),
         *paths_of(services),
+        *(paths_of(InvocationPages(sources.listed)) if sources.listed else ()),
         *invocations.paths(),
         *(sources.batches.paths() if sources.batches else ()),
         *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),

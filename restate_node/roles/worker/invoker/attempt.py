@@ -39,6 +39,7 @@ from restate_node.roles.worker.invoker.commands import (
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.fan_out import FanOut
+from restate_node.roles.worker.invoker.giving_way import GivingWay
 from restate_node.roles.worker.invoker.nudges import LAZY_READS, PYTHON_SDK, Nudges
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
@@ -66,6 +67,7 @@ from restate_node.types.wal import (
     Suspended,
 )
 from restate_node.wire.service_pieces import ValueCutter
+from restate_node.workers.worker import SlottedExchange
 
 REPORT_BYTES_MAX: Final = 1024 * 1024
 """Entries that arrive together are reported in one record up to this size. A larger entry gets a
@@ -141,6 +143,7 @@ class Attempt:
         self._calls = 0
         self._fan_out: FanOut | None = None
         self._nudges: Nudges | None = None
+        self._giving_way: GivingWay | None = None
         self._last_activity = 0.0
         self._asked_to_suspend = False
         self._is_aborted = False
@@ -164,6 +167,11 @@ class Attempt:
         point, session = self.awaiting, self._session
         return point is not None and session is not None and session.open_step(point) is None
 
+    @property
+    def is_open(self) -> bool:
+        """False while it waits for a connection, or for the slot of a worker."""
+        return self._exchange is not None
+
     async def drive(self, head: RequestHead) -> AttemptResult:
         """Run to the end of the attempt. It reads the journal once the connection is open.
 
@@ -176,6 +184,9 @@ class Attempt:
             session = await self._open(sender)
             if not destination.is_bidirectional:
                 sender.finish()
+            elif isinstance(exchange, SlottedExchange):
+                timeouts = self._context.timeouts
+                self._giving_way = GivingWay(exchange, timeouts, self._has_waited, self._suspend)
             if self._memory.size_bytes:
                 await exchange.drained()
                 self._memory.clear()
@@ -196,6 +207,8 @@ class Attempt:
                 self._sender.close()
             if self._nudges is not None:
                 self._nudges.close()
+            if self._giving_way is not None:
+                self._giving_way.close()
             self._context.timeouts.cancel(self._look)
             if self._held:
                 self._take_held()
@@ -250,6 +263,8 @@ class Attempt:
             else:
                 result = await self._hear(session, cutter, data)
             if result is not None:
+                if self._giving_way is not None and self._giving_way.is_leaving:
+                    await self._run.all_written()  # The node may stop as soon as the slot is free.
                 self._is_over = True
                 exchange.release()
                 return result
@@ -415,8 +430,8 @@ class Attempt:
 
     def _look(self) -> None:
         """Check the timeouts. The one timer is set again only when it fires, to save work."""
-        session, exchange, sender = self._session, self._exchange, self._sender
-        if session is None or exchange is None or sender is None:
+        exchange, sender = self._exchange, self._sender
+        if self._session is None or exchange is None or sender is None:
             return
         left_s = max(self._last_activity, sender.sent_at) + self._timeout_s() - self._loop.time()
         if left_s <= 0:
@@ -424,12 +439,27 @@ class Attempt:
                 self._is_aborted = True
                 exchange.abort()
                 return
-            self._asked_to_suspend = True
-            self._last_activity = self._loop.time()
-            session.finish()
-            sender.finish()
-            left_s = self._timeout_s()
-        self._context.timeouts.set(max(left_s, 0.001), self._look)
+            self._suspend()
+        else:
+            self._context.timeouts.set(max(left_s, 0.001), self._look)
+
+    def _suspend(self) -> None:
+        """Ask the SDK to suspend, by the end of its request. Idempotent."""
+        if self._session is None or self._sender is None or self._asked_to_suspend:
+            return
+        self._asked_to_suspend = True
+        self._last_activity = self._loop.time()
+        self._session.finish()
+        self._sender.finish()
+        self._context.timeouts.cancel(self._look)
+        self._context.timeouts.set(self._timeout_s(), self._look)
+
+    def _has_waited(self, seconds: float) -> bool:
+        """Whether the handler has done nothing for so long, and runs no step."""
+        session, is_silent = self._session, self._loop.time() - self._last_activity >= seconds
+        if session is None or not (is_silent and self._run.is_all_stored):
+            return False
+        return self.is_idle if session.reports_waits else not session.has_open_steps
 
     def _why(self, error: ServiceError) -> AttemptFailure | Interrupted:
         if error.cause is FailureCause.LEFT:

@@ -116,6 +116,10 @@ class Run(Protocol):
         """Wait until all reports are in the journal. Cancellation-safe."""
         ...
 
+    async def all_written(self) -> None:
+        """Wait until all reports are in the log, or will never be. Cancellation-safe."""
+        ...
+
     def report(self, progress: AttemptProgress) -> None:
         """Write it; reports keep their order. Raises RecordTooLarge."""
         ...

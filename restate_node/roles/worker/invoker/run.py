@@ -167,6 +167,12 @@ class InvocationRun:
             self._stored = asyncio.Event()
             await self._stored.wait()
 
+    async def all_written(self) -> None:
+        """See `Run`."""
+        while self._unwritten:
+            self._stored = asyncio.Event()
+            await self._stored.wait()
+
     def report(self, progress: AttemptProgress) -> None:
         """Write a report of an attempt."""
         if self._failures is not None and (events := self._failures.reported(progress)):
@@ -190,6 +196,8 @@ class InvocationRun:
         self._unwritten -= 1
         if not self._unwritten:
             self.memory.clear()
+            if self._stored is not None:
+                self._stored.set()
 
     async def write_piece(self, piece: Piece) -> None:
         """See `Run`."""

@@ -75,8 +75,8 @@ OTHER_EXCHANGES_MAX: Final = 8000
 """Every running handler may wait for a connection, and so may this many discoveries."""
 NEVER_MS: Final = 365 * 24 * 60 * 60 * 1000
 HOW_TO_POINT: Final = (
-    "this node does not run inside that application: serve its handlers over HTTP, and run "
-    "`restatectl deployments point`"
+    "this node does not run inside that application: start it with restate_node.connect, or serve "
+    "its handlers over HTTP and run `restatectl deployments point`"
 )
 REPEATABLE: Final = frozenset({FailureCause.GOAWAY, FailureCause.RESET, FailureCause.CLOSED})
 
@@ -110,11 +110,10 @@ def _window(wanted_bytes: int) -> int:
 
 
 def open_services(
-    options: NodeOptions, clock: Clock, meters: Meters | None = None
+    options: NodeOptions, signer: RequestSigner, meters: Meters | None = None
 ) -> ServicesAndFunctions:
-    """Create the transport from the node's options. Raises IdentityKeyError."""
-    invoker, signer = options.worker.invoker, request_signer(options, clock)
-    over_http = transport_options(options)
+    """Create the transport from the node's options."""
+    invoker, over_http = options.worker.invoker, transport_options(options)
     if over_http.proxy is not None:
         logger.info(
             "http:// services are called through a proxy",

@@ -84,6 +84,8 @@ async def visit_services(tour: Tour, restate: Cluster) -> None:
 
 async def visit_invocations(tour: Tour, restate: Cluster) -> None:
     sent = await restate.send("Greeter/greet_in_a_month", "Ada", scope="s", limit_key="a")
+    (listed,) = (await tour("GET /invocations?status=unfinished&limit=1"))["invocations"]
+    assert listed["id"] == sent.id
     for action in ("pause", "resume?deployment=keep", "kill"):
         await tour(f"PATCH /invocations/{sent.id}/{action}")
     new = (await tour(f"PATCH /invocations/{sent.id}/restart-as-new"))["new_invocation_id"]

@@ -1,0 +1,33 @@
+"""What runs in a user's process: `restate_node.embedded` and `restate_node.connect`.
+
+What a program sees:
+
+    block            both functions, and the block that they return, with or without `async`
+    node             what the block gets; `invocations` and `schedules` have its documents
+    blocking_node    the same for programs without asyncio, with `blocking_client` and `node_thread`
+    client           the SDK's client over the link
+
+The link:
+
+    kept_link        joins a node, offers the handlers, and joins again when the link is lost
+    dialer           how it reaches a node: `local_dialer` starts one, `cluster_dialer` dials a port
+    socket_pipe      its socket
+    directory        creates and checks the data directory of an embedded node
+    node_log         that node's log lines, in Python's logging
+
+The handlers:
+
+    attempts         runs them within the limit, and ends them in order
+    loop_hooks       follows their threads and tasks
+    program_end      stops them at SIGTERM, and before Python closes its thread pools
+    sources          digests of their code, which tell versions apart; `loaded_code` checks them
+    tracing          passes the caller's OpenTelemetry context on
+    quiet_checks     drops the SDK's tracebacks for the replays of a check
+
+`node.linking` is the other side, and `runtime.link` is between them. This package imports only the
+standard library, the SDK and light modules of ours. `restate_node.embedding` has its public names.
+"""
+
+from restate_node.application.block import connect, embedded
+
+__all__ = ["connect", "embedded"]

@@ -1,0 +1,219 @@
+"""`embedded` and `connect`, and the block within which a process is linked to a node."""
+
+from __future__ import annotations
+
+import atexit
+import inspect
+import json
+import math
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, cast
+
+from restate_node.application.attempts import Handlers
+from restate_node.application.blocking_node import BlockingNode, StartedNode
+from restate_node.application.cluster_access import ClusterAccess, FileName
+from restate_node.application.cluster_dialer import ClusterDialer
+from restate_node.application.errors import EmbeddingError
+from restate_node.application.local_dialer import LocalDialer
+from restate_node.application.node import EmbeddedNode
+from restate_node.application.node_log import logger
+from restate_node.application.opening import Opening
+from restate_node.application.program_end import OrderlyEnd, before_pools_close
+from restate_node.application.sources import Sources
+from restate_node.runtime.asgi_calls import why_no_application
+from restate_node.types.embedding import EmbeddedOptions
+from restate_node.types.link import Offer, why_no_name, why_no_version
+
+PORTS: Final = range(1, 65536)
+STOP_TIMEOUT_S: Final = 5.0
+"""It fits into the 10 s that Docker gives."""
+
+_started: dict[object, StartedNode] = {}
+"""The node that runs this program's handlers, for each destination of `start()`."""
+
+
+def embedded(
+    app: Any,
+    directory: str | os.PathLike[str] = "restate-data",
+    *,
+    page: int | None = None,
+    ingress: int | None = None,
+    config: str | os.PathLike[str] | Mapping[str, Any] | None = None,
+    version: str | None = None,
+    concurrency: int | None = None,
+    stop_timeout_s: float = STOP_TIMEOUT_S,
+) -> Embedding:
+    """Run the handlers of `app`, which `restate.app` returns, on a node that keeps its data in
+    `directory`. The first process that needs the node starts it, and it ends after the last one.
+
+        async with restate_node.embedded(app, "restate-data") as node:
+            await node.client.workflow_send(run, "4711", order)
+
+    Without asyncio, use `with`, or `start()`. With `None` for `app`, the process only makes calls.
+
+    The node opens no TCP port, except on loopback `page` for the web page and the admin API, and
+    `ingress` for HTTP clients. `config` has other options of a node: the path of a TOML file, or
+    its content as a mapping. `version` names the code, `concurrency` limits the attempts of this
+    process, and its running steps get `stop_timeout_s` at its end. Raises EmbeddingError.
+    """
+    offer = _offer(app, version, concurrency, stop_timeout_s)
+    for name, port in (("page", page), ("ingress", ingress)):
+        if port is not None and (type(port) is not int or port not in PORTS):
+            raise EmbeddingError(f"{name}={port!r} is not a port: give a number from 1 to 65535")
+    options, path = EmbeddedOptions(page, ingress, _portable(config)), _directory(directory)
+    if app is None:
+        if options != EmbeddedOptions():
+            raise EmbeddingError(
+                "a process that only calls has no options: leave out page=, ingress= and config="
+            )
+        return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
+    if version is None:
+        sources, caller = Sources(app), inspect.stack(0)[1].filename
+        offer = replace(offer, sources=sources.digests(), program=sources.name_of(caller))
+    handlers = Handlers(app, offer, has_own_threads=concurrency is not None)
+    return Embedding(Opening(partial(LocalDialer, path, options), app, handlers, path))
+
+
+def connect(
+    app: Any,
+    address: str | Iterable[str],
+    *,
+    name: str | None = None,
+    version: str | None = None,
+    token: str | None = None,
+    token_file: FileName | None = None,
+    ca_file: FileName | None = None,
+    concurrency: int | None = None,
+    stop_timeout_s: float = STOP_TIMEOUT_S,
+) -> Embedding:
+    """Run the handlers of `app` for a cluster, as a worker of the application `name`. This process
+    dials the workers' port of a node, and needs no port itself.
+
+        async with restate_node.connect(app, "https://restate.internal:9072", name="shop") as node:
+            await node.client.workflow_send(run, "4711", order)
+
+    The block and the other arguments are those of `embedded`. `address` may be a list, or a name
+    with several addresses. `token_file` is read again when it changes, and `ca_file` has the
+    authority of the nodes' certificates. Raises EmbeddingError.
+    """
+    offer = _offer(app, version, concurrency, stop_timeout_s)
+    if app is not None and name is None:
+        raise EmbeddingError("a worker needs the name of its application: add name='shop'")
+    if name is not None and (reason := why_no_name(name)) is not None:
+        raise EmbeddingError(reason)
+    access = ClusterAccess.of(address, token, token_file, ca_file)
+    handlers = None
+    if app is not None and (version := version or _derived_version(app)) is not None:
+        offer = replace(offer, version=version)
+        handlers = Handlers(app, offer, has_own_threads=concurrency is not None)
+    new_dialer = partial(ClusterDialer, access, name or "")
+    return Embedding(Opening(new_dialer, app, handlers, (access.addresses, name)))
+
+
+def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) -> Offer:
+    """Check the arguments that both functions have."""
+    if app is not None and (reason := why_no_application(app)) is not None:
+        raise EmbeddingError(reason)
+    if version is not None and (reason := why_no_version(version)) is not None:
+        raise EmbeddingError(reason)
+    if concurrency is not None and (type(concurrency) is not int or not 0 < concurrency < 1 << 31):
+        raise EmbeddingError(
+            f"concurrency={concurrency!r} is not a number of attempts: give 1 or more, "
+            "or None as the application of a process that only calls"
+        )
+    if type(stop_timeout_s) not in (int, float) or not 0 <= stop_timeout_s < math.inf:
+        raise EmbeddingError(f"stop_timeout_s={stop_timeout_s!r} is not a time: give seconds")
+    return Offer(None if version is None else str(version), concurrency, stop_timeout_s)
+
+
+def _derived_version(app: object) -> str | None:
+    """None if the files no longer say what this process has loaded. It must not serve then: its old
+    code would count as a new version.
+    """
+    version, outdated = Sources(app).version()
+    if not outdated:
+        return version
+    logger.error(
+        "this process runs no handlers: %s has changed since it was loaded. "
+        "Restart the program, or give version=",
+        outdated[0],
+    )
+    return None
+
+
+def _directory(directory: Any) -> Path:
+    text = cast(object, os.fspath(directory) if hasattr(directory, "__fspath__") else directory)
+    if not isinstance(text, str) or "://" in text or "\0" in text:
+        raise EmbeddingError(
+            f"{directory!r} is not a directory: give a path, or use restate_node.connect"
+        )
+    return Path(text).resolve()
+
+
+def _portable(config: Any) -> Any:
+    """The configuration as JSON can carry it."""
+    try:
+        if not isinstance(config, Mapping):
+            return config and os.path.abspath(config)
+        return json.loads(json.dumps(dict(cast("Mapping[str, Any]", config)), default=os.fspath))
+    except (TypeError, ValueError):
+        raise EmbeddingError(
+            "config has a value that TOML lacks: use text, numbers, booleans, lists and dicts"
+        ) from None
+
+
+class Embedding:
+    """A context manager, with or without `async`. Entering it raises EmbeddingError."""
+
+    def __init__(self, opening: Opening) -> None:
+        self._opening = opening
+        self._blocks: list[AsyncExitStack] = []
+        self._blocking_blocks: list[ExitStack] = []
+
+    async def __aenter__(self) -> EmbeddedNode:
+        async with AsyncExitStack() as block:
+            end = OrderlyEnd()
+            block.enter_context(end.handling())
+            _, node = await block.enter_async_context(self._opening.opened())
+            end.opened()
+            self._blocks.append(block.pop_all())
+        return node
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._blocks.pop().aclose()
+
+    def __enter__(self) -> BlockingNode:
+        self._blocking_blocks.append(_opened(node := BlockingNode(self._opening)))
+        return node
+
+    def __exit__(self, *_: object) -> None:
+        self._blocking_blocks.pop().close()
+
+    def start(self) -> BlockingNode:
+        """Enter the blocking form until the program ends, or until `close` of the result. Its
+        handlers replace those of an earlier start, as when the cell of a notebook runs again.
+        """
+        node, destination = StartedNode(self._opening), self._opening.destination
+        if self._opening.handlers is not None:
+            if destination in _started:
+                _started[destination].retire()
+            _started[destination] = node
+        atexit.register(_opened(node).close)
+        before_pools_close(node.wind_down)
+        return node
+
+
+def _opened(node: BlockingNode) -> ExitStack:
+    """Open the node. The result closes it."""
+    with ExitStack() as block:
+        end = OrderlyEnd()
+        block.enter_context(end.handling())
+        block.callback(node.close)
+        node.thread()
+        end.opened()
+        return block.pop_all()

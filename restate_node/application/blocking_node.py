@@ -1,0 +1,160 @@
+"""The node for programs without asyncio. Handlers run on a loop in a thread.
+
+    any thread ─▶ BlockingNode ─▶ loop in the thread ─▶ EmbeddedNode ─▶ link
+
+A fork copies neither the thread nor the link. So a child opens its own at its first call, as the
+workers of `gunicorn --preload` need it. Children that make no call run no handlers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, TypeVar
+
+from restate_node.application.blocking_client import BlockingClient
+from restate_node.application.errors import EmbeddingError
+from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
+from restate_node.application.kept_link import CLOSED
+from restate_node.application.node import EmbeddedNode
+from restate_node.application.node_thread import NodeThread
+from restate_node.application.opening import Opening
+from restate_node.application.schedules import CatchUp, Handler, Overlap
+
+Result = TypeVar("Result")
+
+
+class BlockingNode:
+    """`EmbeddedNode` without `await`. Any thread may use it."""
+
+    def __init__(self, opening: Opening) -> None:
+        self._opening = opening
+        self._threads: dict[int, NodeThread] = {}
+        self._locks: dict[int, threading.Lock] = {}
+        """Both by process id: a fork must not use those of its parent."""
+        self._is_closed = False
+        self._has_wound_down = False
+        self.client = BlockingClient(self._run, lambda node: node.client)
+        """The methods of the SDK's client, which here return their results."""
+
+    @property
+    def pid(self) -> int:
+        """See `EmbeddedNode`."""
+        return self.thread().node.pid
+
+    def idle(self, timeout_s: float | None = None) -> None:
+        """See `EmbeddedNode`. Raises TimeoutError."""
+        self._run(lambda node: asyncio.wait_for(node.idle(), timeout_s))
+
+    def request(self, method: str, path: str, document: object = None) -> Any:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.request(method, path, document))
+
+    def admin(self, method: str, path: str, body: object = None) -> Any:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.admin(method, path, body))
+
+    def metrics(self) -> str:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.metrics())
+
+    def invocations(
+        self,
+        *,
+        service: str | None = None,
+        handler: str | None = None,
+        key: str | None = None,
+        status: Status | None = None,
+        limit: int = LISTED_DEFAULT,
+    ) -> list[InvocationInfo]:
+        """See `EmbeddedNode`."""
+        return self._run(
+            lambda node: node.invocations(
+                service=service, handler=handler, key=key, status=status, limit=limit
+            )
+        )
+
+    def cancel(self, invocation_id: str) -> bool:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.cancel(invocation_id))
+
+    def schedule(
+        self,
+        name: str,
+        handler: Handler,
+        *,
+        cron: str | None = None,
+        every: timedelta | None = None,
+        key: str | None = None,
+        arg: object = None,
+        time_zone: str | None = None,
+        overlap: Overlap | None = None,
+        catch_up: CatchUp = "last",
+    ) -> None:
+        """See `EmbeddedNode`."""
+        self._run(
+            lambda node: node.schedule(
+                name,
+                handler,
+                cron=cron,
+                every=every,
+                key=key,
+                arg=arg,
+                time_zone=time_zone,
+                overlap=overlap,
+                catch_up=catch_up,
+            )
+        )
+
+    def unschedule(self, name: str) -> bool:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.unschedule(name))
+
+    def close(self) -> None:
+        """Run no further handlers in this process. Idempotent."""
+        self._is_closed = True
+        with suppress(KeyError):
+            self._threads.pop(os.getpid()).close()
+
+    def thread(self) -> NodeThread:
+        """The thread of this process, which is started if needed. Raises EmbeddingError."""
+        pid = os.getpid()
+        with self._locks.setdefault(pid, threading.Lock()):
+            if self._is_closed:
+                raise EmbeddingError(CLOSED)
+            if pid not in self._threads or not self._threads[pid].is_alive:
+                self._threads[pid] = NodeThread(self._opening)
+            return self._threads[pid]
+
+    def _run(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
+        thread = self.thread()
+        if self._has_wound_down:  # The caller may wait for a handler, which only this process has.
+            self._has_wound_down = False
+            thread.run(lambda _: thread.link.serve_again())
+        return thread.run(call)
+
+
+class StartedNode(BlockingNode):
+    """What `start()` returns: it has no block that ends it."""
+
+    def wind_down(self) -> None:
+        """End the attempts for the end of the program, unless a thread waits for a call."""
+        thread = self._threads.get(os.getpid())
+        if thread is not None and thread.is_alive and not thread.calls:
+            thread.run(lambda _: thread.link.leave())
+            self._has_wound_down = True
+
+    def retire(self) -> None:
+        """Leave the handlers to a later start. The program may still use this node for calls."""
+        self._opening = replace(self._opening, handlers=None)
+        with self._locks.setdefault(os.getpid(), threading.Lock()):
+            thread = self._threads.get(os.getpid())
+        if thread is not None and thread.is_alive:
+            thread.run(lambda _: thread.link.leave())
+            if not thread.calls:
+                self._threads.pop(os.getpid()).close()

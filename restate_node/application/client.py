@@ -1,0 +1,95 @@
+"""The SDK's typed client, with the link in the place of its HTTP client.
+
+Each call carries a ticket, from which the node derives the id of its invocation. So the link can
+repeat a call after the node's death, and it is the same invocation. Unlike an idempotency key, a
+ticket also works for workflows, and for handlers that keep no outcome.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+from restate_node.application.errors import EmbeddingError
+from restate_node.application.kept_link import KeptLink
+from restate_node.application.tracing import trace_headers
+from restate_node.runtime import python_sdk
+from restate_node.types.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
+
+if TYPE_CHECKING:
+    from restate import RestateClient
+
+SERIES_CALLS: Final = 64
+"""The length of a series: calls in a row that prefer one partition, and so share its writes."""
+HEAD_BYTES_MAX: Final = 2 * 1024 * 1024
+PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
+
+
+@dataclass(frozen=True, slots=True)
+class IngressAnswer:
+    """What the SDK reads from a response of its HTTP client."""
+
+    status_code: int
+    content: bytes
+
+    @property
+    def reason_phrase(self) -> str:
+        return PHRASES.get(self.status_code, "")
+
+    @property
+    def text(self) -> str:
+        return self.content.decode(errors="replace")
+
+
+class LinkedIngress:
+    """Makes requests to the ingress of the node."""
+
+    def __init__(self, link: KeptLink) -> None:
+        self._link = link
+        self._count = 0
+        self._series = b""
+
+    async def post(self, path: str, headers: Mapping[str, str], content: bytes) -> IngressAnswer:
+        """What the SDK calls on its HTTP client."""
+        return await self.request("POST", path, headers, content)
+
+    async def request(
+        self, method: str, path: str, headers: Mapping[str, str], content: bytes
+    ) -> IngressAnswer:
+        """Send a request to the ingress. Raises EmbeddingError."""
+        fields = {name.lower(): value for name, value in headers.items()}
+        if "traceparent" not in fields:
+            fields = trace_headers() | fields
+        fields |= {TICKET_HEADER: self._new_ticket(), "content-length": str(len(content))}
+        target = f"/{path.removeprefix('/')}"
+        _check_head(target, fields)
+        answer = await self._link.ask(method, target, list(fields.items()), content)
+        return IngressAnswer(answer.status, answer.body)
+
+    def _new_ticket(self) -> str:
+        drawn = os.urandom(TICKET_BYTES)
+        if self._count % SERIES_CALLS == 0:
+            self._series = drawn[:SERIES_BYTES]
+        self._count += 1
+        return (self._series + drawn[SERIES_BYTES:]).hex()
+
+
+def _check_head(path: str, fields: Mapping[str, str]) -> None:
+    """The node would close the link, and the call would be repeated without end."""
+    try:
+        size_bytes = len("".join((path, *fields, *fields.values())).encode())
+    except (TypeError, UnicodeError):
+        raise EmbeddingError("a key or a header is not valid text: correct it") from None
+    if size_bytes > HEAD_BYTES_MAX:
+        raise EmbeddingError(f"key and headers exceed {HEAD_BYTES_MAX} bytes: shorten them")
+
+
+async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClient:
+    """The client, with the application's codec for values. Raises EmbeddingError."""
+    try:
+        return await python_sdk.new_client(ingress, application)
+    except python_sdk.UnusableSdk as error:
+        raise EmbeddingError(str(error)) from error

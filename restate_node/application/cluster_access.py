@@ -1,0 +1,118 @@
+"""The arguments of `restate_node.connect` that say where the cluster is, and who connects."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, TypeAlias, cast
+from urllib.parse import urlsplit
+
+from restate_node.application.errors import EmbeddingError
+
+PORTS: Final = {"http": 80, "https": 443}
+TOKEN_CHARACTERS_MAX: Final = 16 * 1024
+
+FileName: TypeAlias = str | os.PathLike[str]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeAddress:
+    """The workers' port of one node, or of several behind one name."""
+
+    host: str
+    port: int
+    has_tls: bool
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{'https' if self.has_tls else 'http'}://{host}:{self.port}"
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterAccess:
+    """All methods raise EmbeddingError."""
+
+    addresses: tuple[NodeAddress, ...]
+    token: str | None = field(repr=False)
+    token_file: str | None
+    ca_file: str | None
+
+    @staticmethod
+    def of(
+        address: str | Iterable[str],
+        token: str | None,
+        token_file: FileName | None,
+        ca_file: FileName | None,
+    ) -> ClusterAccess:
+        """Check the arguments, and that their files can be used."""
+        if token is not None and token_file is not None:
+            raise EmbeddingError("give token= or token_file=, not both")
+        paths = _absolute("token_file", token_file), _absolute("ca_file", ca_file)
+        access = ClusterAccess(_addresses(address), token, *paths)
+        access.authorization()
+        if ca_file is not None:
+            if not all(address.has_tls for address in access.addresses):
+                raise EmbeddingError("ca_file= is for TLS: write https:// in each address")
+            access.tls_context()
+        return access
+
+    def authorization(self) -> str | None:
+        """The value of the header, from the token as it is now."""
+        token = cast(object, self.token)
+        if self.token_file is not None:
+            try:
+                token = Path(self.token_file).read_text("utf-8-sig")
+            except (OSError, UnicodeError) as error:
+                text = f"token_file={self.token_file!r} cannot be read ({error}): correct it"
+                raise EmbeddingError(text) from None
+        if token is None:
+            return None
+        words = token.split() if isinstance(token, str) else []
+        if len(words) != 1 or not words[0].isascii() or len(words[0]) > TOKEN_CHARACTERS_MAX:
+            where = "token=" if self.token_file is None else self.token_file
+            raise EmbeddingError(
+                f"{where} has no token: give the one word that `restatectl tokens create` prints"
+            )
+        return f"Bearer {words[0]}"
+
+    def tls_context(self) -> ssl.SSLContext:
+        """Trusts the authorities of `ca_file`, or else those of the system."""
+        try:
+            return ssl.create_default_context(cafile=self.ca_file)
+        except OSError as error:
+            raise EmbeddingError(
+                f"ca_file={self.ca_file!r} cannot be used ({error.strerror}): give a PEM file with "
+                "the authority of the nodes' certificates"
+            ) from None
+
+
+def _absolute(name: str, path: Any) -> str | None:
+    if path is None:
+        return None
+    try:
+        return os.path.abspath(os.fsdecode(path))
+    except TypeError:
+        raise EmbeddingError(f"{name}= is not the path of a file: give one") from None
+
+
+def _addresses(given: Any) -> tuple[NodeAddress, ...]:
+    words = given.replace(",", " ").split() if isinstance(given, str) else given
+    listed = list[object](words) if hasattr(words, "__iter__") else []
+    return tuple(map(_address, listed or [given]))
+
+
+def _address(text: object) -> NodeAddress:
+    try:
+        url = urlsplit(text.strip() if isinstance(text, str) else "")
+        if url.username is not None:
+            raise EmbeddingError("an address must not contain credentials: use token=")
+        if url.scheme in PORTS and url.hostname and url.path in ("", "/") and not url.query:
+            return NodeAddress(url.hostname, url.port or PORTS[url.scheme], url.scheme == "https")
+    except ValueError:
+        pass
+    raise EmbeddingError(
+        f"{text!r} is not the address of a workers' port: write it as https://restate.internal:9072"
+    )

@@ -1,0 +1,14 @@
+"""The errors of a process that is linked to a node."""
+
+from __future__ import annotations
+
+
+class EmbeddingError(Exception):
+    """An argument is wrong, or the node cannot be started or reached. The message is one line that
+    says what to change. A call that was open may have been stored, and then runs when the node is
+    back.
+    """
+
+
+class NotNow(Exception):
+    """A join has failed for a reason that may pass. Programs never see it."""

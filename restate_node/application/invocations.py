@@ -1,0 +1,52 @@
+"""Invocations, as `node.invocations` lists them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final, Literal, TypeAlias
+
+LISTED_DEFAULT: Final = 100
+
+Status: TypeAlias = Literal[
+    "scheduled",
+    "pending",
+    "ready",
+    "running",
+    "backing-off",
+    "suspended",
+    "paused",
+    "completed",
+    "unfinished",
+    "succeeded",
+    "failed",
+]
+"""Those of an invocation. A filter also takes `unfinished`, and the two kinds of `completed`."""
+
+
+@dataclass(frozen=True, slots=True)
+class InvocationInfo:
+    """One invocation."""
+
+    id: str
+    service: str
+    handler: str
+    key: str | None
+    status: Status
+    created_at: datetime
+    failure: str | None
+    """Why it has failed for good, or why its last attempt has failed."""
+
+    @staticmethod
+    def of(document: Mapping[str, Any]) -> InvocationInfo:
+        """From an answer of `GET /invocations`."""
+        return InvocationInfo(
+            document["id"],
+            document["service"],
+            document["handler"],
+            document["key"],
+            document["status"],
+            datetime.fromisoformat(document["created_at"]),
+            document["failure"],
+        )

@@ -1,0 +1,233 @@
+"""Keeps this process linked to a node.
+
+    join ─▶ offer the handlers ─▶ linked ─▶ the link is lost, or the node asks to move ─▶ join …
+                                     └────▶ leave: the attempts suspend ─▶ close
+
+Invariant: a request is repeated only on a new link, and unchanged. The caller makes that safe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from contextvars import Context, copy_context
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from restate_node.application.attempts import Attempts, Handlers
+from restate_node.application.dialer import Dialer, accepted, encoded
+from restate_node.application.errors import EmbeddingError, NotNow
+from restate_node.application.node_log import logger
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import LinkResponse, ask, finish_request, respond
+from restate_node.runtime.link.stream import LinkStream, StreamBroken
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch
+from restate_node.types.link import LEAVE, LEFT, MOVE, OWN_PATHS, SERVE, SLOTS
+
+FAILED_PAUSE_S: Final = 2.0
+STORED_S_MAX: Final = 3.0
+"""After the last attempt, for the node to store its result and to answer the leave."""
+CANCELLED_S_MAX: Final = 1.0
+CLOSED: Final = "the node is closed: use it only within its `with` block"
+
+
+@dataclass(frozen=True, slots=True)
+class _Unlinked:
+    """Requests wait while the process joins, and fail once there is a reason."""
+
+    reason: str | None = None
+
+
+class KeptLink:
+    """The link of one process. It belongs to the loop on which it is created."""
+
+    def __init__(self, dialer: Dialer, handlers: Handlers | None) -> None:
+        """Without handlers, the process only calls."""
+        self._dialer = dialer
+        self._handlers = handlers
+        self.loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._state = Watch[LinkConnection | _Unlinked](_Unlinked())
+        self._links: set[LinkConnection] = set()
+        """The open ones. A link from which the process has moved stays while its attempts run."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._attempts = handlers and Attempts(handlers, self, self._report_slots)
+        self._since: int | None = None
+        self._reported_slots: int | None = None
+        self._is_serving = handlers is not None
+        self.node_pid = 0
+
+    async def open(self) -> None:
+        """Join a node. Raises EmbeddingError. Call `close` in any case."""
+        self._state.set(await self._join(self._dialer.first_patience_s))
+        self.spawn(self._keep())
+
+    async def ask(
+        self,
+        method: str,
+        path: str,
+        headers: Sequence[tuple[str, str]] = (),
+        body: bytes = b"",
+        *,
+        may_repeat: bool = True,
+    ) -> LinkResponse:
+        """Make a request, again if the link is lost. Raises EmbeddingError."""
+        if asyncio.get_running_loop() is not self.loop:
+            raise EmbeddingError(
+                "the node was opened on another event loop, or before a fork: open it where it is "
+                "used, or use the blocking form"
+            )
+        link = self._state.value
+        while True:
+            if not (isinstance(link, LinkConnection) and link.is_open):
+                link = await self._next_link()
+            stream = link.open(method, path, headers)
+            with suppress(StreamBroken):
+                return await finish_request(stream, body)
+            if link.is_open and stream.reason != LEFT:
+                raise EmbeddingError("the node has broken off its answer: see its log")
+            if not may_repeat:
+                raise EmbeddingError(
+                    "the link was lost before the answer: check whether the request was done"
+                )
+            self._unlink(link)
+            link = self._state.value
+
+    async def leave(self, *, waits_for_threads: bool = True) -> None:
+        """Take no further attempts, and end the running ones. Calls still work."""
+        was_serving, self._is_serving = self._is_serving, False
+        if self._attempts is None:
+            return
+        leaves = [link.open("POST", LEAVE) for link in self._links if was_serving]
+        for stream in leaves:
+            stream.finish()
+        await self._attempts.end(waits_for_threads=waits_for_threads)
+        for stream in leaves:
+            await wait_at_most(STORED_S_MAX, stream.ended())
+
+    async def serve_again(self) -> None:
+        """Undo `leave`. Raises EmbeddingError."""
+        if self._attempts is not None and not self._is_serving:
+            self._is_serving = True
+            self._attempts.resume()
+            with suppress(StreamBroken, NotNow):  # The next join offers them.
+                await self._offer(await self._next_link())
+
+    async def close(self) -> None:
+        """Close the link, and cancel what still runs. Open requests raise EmbeddingError."""
+        self._state.set(_Unlinked(CLOSED))
+        for link in list(self._links):
+            link.close()
+        for task in self._tasks:
+            task.cancel()
+        try:
+            if self._tasks:
+                await asyncio.wait(self._tasks, timeout=CANCELLED_S_MAX)
+        finally:
+            if self._attempts is not None:
+                self._attempts.close()
+
+    def new_link(self) -> LinkConnection:
+        """See `LinkOwner`."""
+        return LinkConnection(self._on_request)
+
+    def spawn(
+        self, activity: Coroutine[Any, Any, None], context: Context | None = None
+    ) -> asyncio.Task[None]:
+        """Start a task that ends with the link, by default in the context of its opening."""
+        task = self.loop.create_task(activity, context=context or self.new_context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def new_context(self) -> Context:
+        return self._context.copy()
+
+    # ------------------------------------------------------------ joining
+
+    async def _next_link(self) -> LinkConnection:
+        state = await self._state.until(lambda state: state != _Unlinked())
+        if isinstance(state, _Unlinked):
+            raise EmbeddingError(state.reason)
+        return state
+
+    def _unlink(self, link: LinkConnection) -> None:
+        """Make no further request on this link."""
+        if self._state.value is link:
+            self._state.set(_Unlinked())
+
+    async def _keep(self) -> None:
+        while True:
+            await self._state.until(lambda state: isinstance(state, _Unlinked))
+            if self._state.value == _Unlinked() and not self._links:
+                self._dialer.report_loss(None)
+            try:
+                self._state.set(await self._join(self._dialer.patience_s))
+            except EmbeddingError as error:
+                if self._state.value != _Unlinked(str(error)):
+                    logger.error("this process has no node: %s", error)
+                self._state.set(_Unlinked(str(error)))
+                await asyncio.sleep(FAILED_PAUSE_S)
+
+    async def _join(self, patience_s: float) -> LinkConnection:
+        """An open link, on which the handlers are offered. Raises EmbeddingError."""
+        deadline_s, is_reported = self.loop.time() + patience_s, self._state.value != _Unlinked()
+        while True:
+            try:
+                return await self._try_to_join()
+            except NotNow as problem:
+                if self.loop.time() >= deadline_s:
+                    raise EmbeddingError(str(problem)) from None
+                if not is_reported:
+                    self._dialer.report_loss(str(problem))
+                is_reported = True
+            await asyncio.sleep(self._dialer.pause_s)
+
+    async def _try_to_join(self) -> LinkConnection:
+        link, pid = await self._dialer.join(self)
+        watching = self.spawn(self._dialer.watch(link))
+
+        def forget() -> None:
+            watching.cancel()
+            self._links.discard(link)
+            self._unlink(link)
+
+        self._links.add(link)
+        link.at_close.append(forget)
+        try:
+            with suppress(StreamBroken):
+                await self._offer(link)
+                if link.is_open:
+                    self.node_pid = pid
+                    return link
+            raise NotNow("the node has closed the link during the join: see its log")
+        except BaseException:
+            link.close()
+            raise
+
+    async def _offer(self, link: LinkConnection) -> None:
+        """Raises StreamBroken, NotNow, EmbeddingError."""
+        if self._handlers is not None and self._attempts is not None and self._is_serving:
+            slots = self._reported_slots = self._attempts.slots_for(link)
+            offer = replace(self._handlers.offer, slots=slots, since=self._since)
+            self._since = accepted(await ask(link, "POST", SERVE, (), encoded(offer))).get("since")
+            self._report_slots(link)
+
+    def _report_slots(self, link: LinkConnection | _Unlinked | None = None) -> None:
+        link = link or self._state.value
+        if isinstance(link, LinkConnection) and self._attempts is not None:
+            slots = self._attempts.slots_for(link)
+            if slots != self._reported_slots:
+                self._reported_slots = slots
+                link.open("POST", SLOTS).send(str(slots).encode(), is_last=True)
+
+    def _on_request(self, link: LinkConnection, stream: LinkStream) -> None:
+        path: str = stream.head[1]
+        if self._attempts is not None and not path.startswith(OWN_PATHS):
+            self._attempts.accept(link, stream)
+            return
+        if path == MOVE:
+            self._unlink(link)
+        respond(stream, 200 if path == MOVE else 404)

@@ -1,0 +1,115 @@
+"""Compares the code in this process's memory with the files on disk, which may be newer.
+
+A release may be copied over the files of a running program. A worker that the program forks after
+that has the old code, and must not report the digests of the new one.
+"""
+
+from __future__ import annotations
+
+import ast
+import logging
+import warnings
+import zlib
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, cast
+
+WRAPPERS_MAX: Final = 16
+COARSE_CLOCK_S: Final = 2.0
+"""The times of files may lag so much."""
+
+
+def first_import_s() -> float:
+    """A moment before any handler was loaded, also if a parent loaded it before a fork: the import
+    of `logging`, which the SDK needs.
+    """
+    record = logging.LogRecord("", 0, "", 0, "", None, None)
+    return record.created - record.relativeCreated / 1000 - COARSE_CLOCK_S
+
+
+def is_loaded_from(module: ModuleType, path: str, source: bytes) -> bool:
+    """Whether the module's functions and constants are those of this source."""
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            tree = ast.parse(source)
+            compiled = compile(tree, path, "exec", dont_inherit=True)
+    except (SyntaxError, ValueError, RecursionError):
+        return False
+    names, written = vars(module), list(_nested(compiled))
+    digests, titles = set(map(code_digest, written)), {code.co_qualname for code in written}
+    for function in _functions(names.values(), module.__name__):
+        code = function.__code__
+        is_of_file = code.co_filename == path and code.co_qualname in titles
+        if is_of_file and code_digest(code) not in digests:
+            return False
+    # A module that is still being imported lacks its later names.
+    return all(names.get(name, value) == value for name, value in _constants(tree))
+
+
+def code_digest(code: CodeType) -> str:
+    """The same for equal code in any process, wherever it is in its file."""
+    constants = [_constant_text(constant) for constant in code.co_consts]
+    return f"{zlib.crc32(repr((code.co_code, code.co_names, constants)).encode()):08x}"
+
+
+def functions_behind(function: Any) -> Iterator[FunctionType]:
+    """The function, and those of its own namespace that it names, directly or not."""
+    waiting, seen = list(_functions([function], "")), set[FunctionType]()
+    while waiting:
+        if (found := waiting.pop()) not in seen:
+            seen.add(found)
+            yield found
+            names = {name for code in _nested(found.__code__) for name in code.co_names}
+            named = _functions(map(found.__globals__.get, names), found.__module__)
+            waiting += (other for other in named if other.__globals__ is found.__globals__)
+
+
+def _constant_text(constant: object) -> str:
+    if isinstance(constant, CodeType):
+        return code_digest(constant)
+    if isinstance(constant, frozenset):  # Its order differs between processes.
+        return repr(sorted(map(repr, cast("frozenset[object]", constant))))
+    return repr(constant)
+
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _nested(constant)
+
+
+def _functions(values: Iterable[Any], module: str) -> Iterator[FunctionType]:
+    """Also those behind decorators, and the methods of the module's classes. It reads only the
+    types of other values: a lazy object would set itself up.
+    """
+    for value in list(values):
+        if _is_class_of(module, value):
+            yield from _functions(vars(value).values(), "")
+        for _ in range(WRAPPERS_MAX):
+            if type(value) is not FunctionType:
+                break
+            yield value
+            value = vars(value).get("__wrapped__")
+
+
+def _is_class_of(module: str, value: object) -> bool:
+    return type in type(value).__mro__ and vars(value).get("__module__") == module
+
+
+def _constants(tree: ast.Module) -> Iterator[tuple[str, object]]:
+    """The names in capitals that get a number or a text, once."""
+    stored = Counter(
+        node.id
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+    )
+    for statement in tree.body:
+        match statement:
+            case ast.Assign([ast.Name(name)], ast.Constant(value)) | ast.AnnAssign(
+                ast.Name(name), _, ast.Constant(value)
+            ) if name.isupper() and stored[name] == 1 and value is not None:
+                yield name, value
+            case _:
+                pass

@@ -1,0 +1,166 @@
+"""The node, as a program with asyncio uses it. It may be embedded, or one of a cluster."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote, urlencode
+
+from restate_node.application.client import IngressAnswer, LinkedIngress
+from restate_node.application.errors import EmbeddingError
+from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
+from restate_node.application.kept_link import KeptLink
+from restate_node.application.schedules import CatchUp, Handler, Overlap, call_of, interval_of
+from restate_node.runtime.terminal import visible
+from restate_node.types.link import ADMIN, IDLE, METRICS
+
+if TYPE_CHECKING:
+    from restate import RestateClient
+
+JSON: Final = "application/json"
+APPLY_BATCH: Final = "/internal/batches/apply"
+BATCH_BITS: Final = 53
+"""Both as in `types.execution.batches`. A batch acts once, however often it is sent."""
+REPEATABLE: Final = ("GET", "HEAD", "PUT")
+"""Other requests to the admin API are not repeated when the link is lost: they could act twice."""
+
+
+class EmbeddedNode:
+    """All calls outlast the loss of a node. They raise EmbeddingError if there is no other, or for
+    a wrong argument, and `restate.HttpError` for any other refusal.
+    """
+
+    def __init__(self, link: KeptLink, ingress: LinkedIngress, client: RestateClient) -> None:
+        self._link = link
+        self._ingress = ingress
+        self.client = client
+        """The SDK's own client, for calls and sends."""
+
+    @property
+    def pid(self) -> int:
+        """The process id of an embedded node, which changes when it is started again. Else 0."""
+        return self._link.node_pid
+
+    async def idle(self) -> None:
+        """Wait until every invocation of the application is completed or paused, also those of
+        earlier runs. That includes delayed calls, sleeps, and waits for promises: `asyncio.timeout`
+        sets a limit.
+        """
+        answer = await self._link.ask("GET", IDLE)
+        _checked(IngressAnswer(answer.status, answer.body))
+
+    async def request(self, method: str, path: str, document: object = None) -> Any:
+        """Use a route of the ingress that the SDK's client lacks, such as
+        `/restate/awakeables/ID/resolve`. Sends and returns JSON, or None for no body.
+        """
+        body = _json(document)
+        headers = {"content-type": JSON} if body else {}
+        return _document(await self._ingress.request(method, path, headers, body))
+
+    async def admin(self, method: str, path: str, body: object = None) -> Any:
+        """Use any route of the admin API. Sends and returns JSON, or None for no body."""
+        method, path = method.upper(), f"/{path.removeprefix('/')}"
+        may_repeat = method in REPEATABLE or path == "/query"
+        return _document(await self._admin(method, path, body, may_repeat=may_repeat))
+
+    async def metrics(self) -> str:
+        """The node's metrics in the text format of Prometheus, for the application to serve."""
+        answer = await self._link.ask("GET", METRICS)
+        return _checked(IngressAnswer(answer.status, answer.body)).text
+
+    async def invocations(
+        self,
+        *,
+        service: str | None = None,
+        handler: str | None = None,
+        key: str | None = None,
+        status: Status | None = None,
+        limit: int = LISTED_DEFAULT,
+    ) -> list[InvocationInfo]:
+        """The newest invocations that match all arguments."""
+        given = {"service": service, "handler": handler, "key": key, "status": status}
+        query = {name: value for name, value in given.items() if value is not None}
+        answer = await self._admin("GET", f"/invocations?{urlencode(query | {'limit': limit})}")
+        return [InvocationInfo.of(one) for one in _document(_blamed(answer))["invocations"]]
+
+    async def cancel(self, invocation_id: str) -> bool:
+        """Cancel an invocation, whose handler may then compensate. False if it has ended, is
+        unknown, or was cancelled before: a second cancellation would cut that compensation off.
+        """
+        subjects = [{"id": _segment(invocation_id)}]
+        part = {"action": "cancel", "batch": secrets.randbits(BATCH_BITS), "subjects": subjects}
+        results = _document(await self._admin("POST", APPLY_BATCH, part))
+        if results["refusals"]:
+            raise EmbeddingError(visible(results["refusals"][0]["error"]))
+        return results["done"] == 1
+
+    async def schedule(
+        self,
+        name: str,
+        handler: Handler,
+        *,
+        cron: str | None = None,
+        every: timedelta | None = None,
+        key: str | None = None,
+        arg: object = None,
+        time_zone: str | None = None,
+        overlap: Overlap | None = None,
+        catch_up: CatchUp = "last",
+    ) -> None:
+        """Create or update the schedule with this name, so each start of a program may do it. One
+        that an operator has paused stays paused.
+        """
+        if arg is not None and getattr(self.client, "journal_codec", None) is not None:
+            raise EmbeddingError("the codec of the application cannot encode arg=: leave it out")
+        rule = {"cron": cron, "every": interval_of(every), "time_zone": time_zone}
+        given = {"name": name, **rule, "overlap": overlap, "catch_up": catch_up}
+        definition = {field: value for field, value in given.items() if value is not None}
+        definition |= call_of(handler, key, arg)
+        answer = await self._admin("POST", "/schedules", definition)
+        if answer.status_code == 409:
+            answer = await self._admin("PUT", f"/schedules/{_segment(name)}", definition)
+        _checked(_blamed(answer))
+
+    async def unschedule(self, name: str) -> bool:
+        """Remove a schedule. False if there is none with this name."""
+        answer = await self._admin("DELETE", f"/schedules/{_segment(name)}")
+        return answer.status_code != 404 and bool(_checked(_blamed(answer)))
+
+    async def _admin(
+        self, method: str, path: str, document: object = None, *, may_repeat: bool = True
+    ) -> IngressAnswer:
+        body = _json(document)
+        headers = [("accept", JSON), *([("content-type", JSON)] if body else [])]
+        answer = await self._link.ask(method, ADMIN + path, headers, body, may_repeat=may_repeat)
+        return IngressAnswer(answer.status, answer.body)
+
+
+def _segment(text: object) -> str:
+    if not (isinstance(text, str) and text):
+        raise EmbeddingError(f"{text!r} is neither a name nor an id: give one as text")
+    return quote(text, safe="", errors="replace")
+
+
+def _json(document: object) -> bytes:
+    return b"" if document is None else json.dumps(document).encode()
+
+
+def _blamed(answer: IngressAnswer) -> IngressAnswer:
+    """Raise EmbeddingError if the node finds an argument wrong."""
+    if answer.status_code in (400, 422):
+        raise EmbeddingError(visible(json.loads(answer.content)["message"]))
+    return answer
+
+
+def _checked(answer: IngressAnswer) -> IngressAnswer:
+    from restate import HttpError
+
+    if answer.status_code >= 400:
+        raise HttpError(answer.status_code, answer.reason_phrase, answer.text)
+    return answer
+
+
+def _document(answer: IngressAnswer) -> Any:
+    return json.loads(answer.content) if _checked(answer).content else None

@@ -1,0 +1,127 @@
+"""The socket below a link, in a process of an application.
+
+It is not a transport of asyncio, because a second thread must be able to write to it. A handler may
+block the loop for minutes. The pings of that thread tell the node that the process still lives, so
+that its steps are not started elsewhere.
+
+A forked child closes its copies of these sockets. Otherwise the node would not notice the parent's
+end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import ssl
+import threading
+from contextlib import suppress
+from typing import Final
+from weakref import WeakSet
+
+from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
+
+READ_BYTES: Final = 256 * 1024
+_NOT_READY: Final = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+
+_sockets = WeakSet[socket.socket]()
+
+
+class SocketPipe:
+    """See `runtime.link.connection.Pipe`. It owns the socket, which is connected."""
+
+    def __init__(self, connected: socket.socket, link: LinkConnection) -> None:
+        self._socket = connected
+        self._link = link
+        self._loop = asyncio.get_running_loop()
+        self._lock = threading.Lock()
+        """For the socket and `_unsent`: one connection of TLS must not be used by two threads."""
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        """Without it, Python maps as much new memory for each read."""
+        self._unsent = bytearray()
+        self._is_waiting = False
+        self._closed = threading.Event()
+        _sockets.add(connected)
+        connected.setblocking(False)
+        self._loop.add_reader(connected.fileno(), self._read)
+        link.attach(self)
+
+    def ping_each(self, seconds: float) -> None:
+        """Send pings until the pipe is closed."""
+
+        def ping() -> None:
+            while not self._closed.wait(seconds):
+                with self._lock, suppress(OSError, RuntimeError):  # The loop reports the loss.
+                    self._unsent += PING_FRAME
+                    if not self._send():
+                        self._loop.call_soon_threadsafe(self.write, b"")
+
+        threading.Thread(target=ping, name="restate_node pings", daemon=True).start()
+
+    def write(self, data: bytes) -> None:
+        if self._closed.is_set():
+            return
+        try:
+            with self._lock:
+                self._unsent += data
+                is_sent = self._send()
+        except OSError:
+            # The node's last answer may still be unread. The next read then reports the loss.
+            is_sent = True
+            self._unsent.clear()
+        if is_sent == self._is_waiting:
+            self._is_waiting = not is_sent
+            if is_sent:
+                self._loop.remove_writer(self._socket.fileno())
+            else:
+                self._loop.add_writer(self._socket.fileno(), self.write, b"")
+
+    def abort(self) -> None:
+        if not self._closed.is_set():
+            self._closed.set()
+            self._loop.remove_reader(self._socket.fileno())
+            self._loop.remove_writer(self._socket.fileno())
+            with self._lock:
+                self._socket.close()
+            self._link.connection_lost(None)
+
+    def is_closing(self) -> bool:
+        return self._closed.is_set()
+
+    def get_write_buffer_size(self) -> int:
+        return len(self._unsent)
+
+    def _send(self) -> bool:
+        """Send what the socket takes. True if nothing is left. Raises OSError."""
+        try:
+            while self._unsent:
+                del self._unsent[: self._socket.send(self._unsent)]
+        except _NOT_READY:
+            return False
+        return True
+
+    def _read(self) -> None:
+        """One read of TLS takes one record, and the buffer holds any. So nothing stays hidden."""
+        try:
+            with self._lock:
+                count = self._socket.recv_into(self._buffer)
+        except _NOT_READY:
+            return
+        except OSError:
+            count = 0
+        if count:
+            self._link.data_received(bytes(self._buffer[:count]))
+        else:
+            self.abort()
+
+
+def _close_in_child() -> None:
+    """The descriptors stay valid, because the child has objects that refer to them."""
+    with open(os.devnull, "rb") as nothing:
+        for inherited in _sockets:
+            if inherited.fileno() >= 0:
+                os.dup2(nothing.fileno(), inherited.fileno(), inheritable=False)
+    _sockets.clear()
+
+
+os.register_at_fork(after_in_child=_close_in_child)

@@ -1,0 +1,58 @@
+"""Decides when an embedded node stops.
+
+    no link for a while                 it stops; at once if it has a port that the next one needs
+    SIGTERM or SIGINT                   it stops after the last link
+    … again, or the application stays   running steps end, and it stops
+
+A service manager sends its signal to the application and to the node at once. The application
+needs the node to store the results of its last steps.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.node.embedded.links import Links
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch, first_change, revisions
+
+LINGER_S: Final = 5.0
+"""A reloader has started the next process by then."""
+APPLICATION_S_MAX: Final = 20.0
+"""After a signal. An application that stays longer starts another node."""
+
+
+class Ending:
+    """The reasons to stop."""
+
+    def __init__(self) -> None:
+        self._reason = Watch[str | None](None)
+        self._signals = Watch(0)
+
+    def stop(self, reason: str) -> None:
+        """Stop without waiting for the application."""
+        self._reason.set(self._reason.value or reason)
+
+    def signalled(self, _: str) -> None:
+        self._signals.set(self._signals.value + 1)
+
+    async def wait(self, links: Links, *, lingers: bool) -> str:
+        """Return the reason when the node must stop. It then admits no process."""
+        count, reason, signals = links.count, self._reason, self._signals
+        while reason.value is None and not signals.value:
+            seen = revisions(count, reason, signals)
+            if count.value:
+                await first_change(*seen)
+                continue
+            await wait_at_most(LINGER_S if lingers else 0, first_change(*seen))
+            if seen == revisions(count, reason, signals):
+                self.stop("the application has ended")
+        if reason.value is None:
+            await wait_at_most(APPLICATION_S_MAX, self._until_alone(links))
+        links.refuse(None)
+        await links.drain()
+        return reason.value or "received a signal"
+
+    async def _until_alone(self, links: Links) -> None:
+        while links.count.value and self._signals.value == 1 and self._reason.value is None:
+            await first_change(*revisions(links.count, self._signals, self._reason))

@@ -1,0 +1,12 @@
+"""The node's side of a link, and the port at which workers connect.
+
+    apis         what a process can ask of the node: the ingress, the admin API, the metrics
+    session      one link after its join: passes requests on, and makes the process a worker
+    discovering  asks a process for its services
+    admission    who may connect, and the registration of what a worker serves
+    port         the connections of that port: joins, silence, and the stop
+    link_guest   one link on that port
+
+`node.embedded` uses the first three. `application` is the other side, and `types.link` has what
+both agree on. Nothing here opens a socket, so the simulator runs it.
+"""

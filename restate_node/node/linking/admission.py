@@ -1,0 +1,138 @@
+"""Decides who may connect to the workers' port, and registers what a worker serves.
+
+Serving code is far more than calling it: a worker sees all input and state of its services. So the
+role `serve` can be limited to one application and to named services, and a worker never takes over
+the service of another application.
+
+Drives `protocol.workers.releases`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from restate_node.access.audit import Change, audited
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.node.linking.discovering import discover_worker
+from restate_node.node.linking.session import Credentials, NotAdmitted
+from restate_node.node.node import Node
+from restate_node.protocol.access.credentials import bearer_token
+from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Stranger
+from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.workers.releases import Applicant, admit
+from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
+from restate_node.types.access import AccessRole
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.schema import Deployment, Schema
+from restate_node.types.link import NOT_NOW, REFUSED, why_no_name, why_no_version
+from restate_node.wire.storage_codec import CodecError
+from restate_node.workers.worker import Worker, WorkerConnection, WorkerOrigin
+
+NO_TOKEN: Final = Stranger(
+    "this port needs a token: create one with `restatectl tokens create NAME --role serve`",
+    has_token=False,
+)
+NOT_UPGRADED: Final = (
+    "workers can serve when all nodes of the cluster run 0.5.0 or newer: upgrade the others"
+)
+_ANYBODY: Final = Principal(ANONYMOUS, frozenset(AccessRole))
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A connection that wants to serve a version of an application."""
+
+    connection: WorkerConnection
+    credentials: Credentials
+    application: str
+    version: str
+    uri: str
+    slots: int | None
+    origin: WorkerOrigin
+
+
+class Admission:
+    """The rules of one node's port."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._gate = node.live.gates.workers
+        self._registry = SchemaRegistry(
+            node.cache, node.client, node.workers, node.clock, node.ports.stream(), node.synchronize
+        )
+
+    def identify(self, credentials: Credentials) -> Principal:
+        """The owner of the token. Raises NotAdmitted."""
+        if not self._gate.is_enforcing:
+            return _ANYBODY
+        token = bearer_token((credentials.authorization or "").encode())
+        caller = NO_TOKEN if token is None else self._gate.identify(token)
+        if isinstance(caller, Stranger):
+            raise self.refused(caller.name, credentials, caller.denial(AccessRole.SERVE))
+        return caller
+
+    def authorize(
+        self, credentials: Credentials, application: str, services: frozenset[str] = frozenset()
+    ) -> Principal:
+        """The owner of the token, if it may serve these. Raises NotAdmitted."""
+        caller = self.identify(credentials)
+        if (denial := caller.denial_to_serve(application, services)) is not None:
+            raise self.refused(caller.name, credentials, denial)
+        return caller
+
+    def refused(self, who: str, credentials: Credentials, denial: Denial) -> NotAdmitted:
+        """Report a refusal, and return it for the worker."""
+        self._gate.refusals.report(who, credentials.address, "connect", denial)
+        return NotAdmitted(denial.status, denial.reason)
+
+    async def admit(self, candidate: Candidate) -> Worker:
+        """Register its services. The caller adds the worker to the pool. Raises NotAdmitted."""
+        credentials, application = candidate.credentials, candidate.application
+        name = self.authorize(credentials, application).name
+        try:
+            found = await self._discover(candidate)
+        except NotAdmitted as error:
+            raise self.refused(name, credentials, Denial(error.status, str(error))) from None
+        services = frozenset(found.services)
+        caller = self.authorize(credentials, application, services)
+        try:
+            await self._register(candidate, caller, self._registry.identified(found))
+        except RegistryRefused as error:
+            status = NOT_NOW if error.refusal.kind is RefusalKind.BUSY else REFUSED
+            raise self.refused(name, credentials, Denial(status, str(error))) from None
+        except (MetadataError, CodecError) as error:
+            denial = Denial(NOT_NOW, f"the cluster cannot register it now: {error}")
+            raise self.refused(name, credentials, denial) from None
+        return Worker(
+            candidate.connection, candidate.uri, services, candidate.slots, candidate.origin
+        )
+
+    async def _discover(self, candidate: Candidate) -> Deployment:
+        if reason := why_no_name(candidate.application) or why_no_version(candidate.version):
+            raise NotAdmitted(REFUSED, reason)
+        if not self._node.cluster_format.has(Feature.CONNECTED_WORKERS):
+            raise NotAdmitted(REFUSED, NOT_UPGRADED)
+        return await discover_worker(candidate.connection, candidate.uri)
+
+    async def _register(self, candidate: Candidate, caller: Principal, found: Deployment) -> None:
+        """A known version needs no metadata server, so its workers can return while none runs."""
+        granted = caller.services or frozenset()
+        applicant = Applicant(candidate.application, candidate.version, granted)
+        has_workers = self._node.workers.worker_counts()[candidate.uri] > 0
+
+        def decide(schema: Schema) -> Registered | RegistrationRefusal:
+            return admit(schema, found, applicant, has_workers=has_workers)
+
+        known = self._registry.schema
+        if isinstance(outcome := decide(known), Registered) and outcome.schema is known:
+            return
+        address = candidate.credentials.address
+        change = Change(caller.name, address, "workers", "register_worker", [candidate.uri])
+        with audited(change):
+            try:
+                await self._registry.change(decide)
+            except RegistryRefused:
+                change.result = "failed"
+                raise
+            change.result = "ok"

@@ -1,0 +1,73 @@
+"""What linked processes can ask of a node, behind one gate."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from restate_node.access.gate import Denied, Gate
+from restate_node.node.node import Node
+from restate_node.node.serving.http_ports import ADMIN_MODULE
+from restate_node.node.serving.ingress_api import ingress_api
+from restate_node.runtime.asgi import TICKET, WHOLE_BODY, AsgiApplication, Scope
+from restate_node.runtime.link.requests import answer_with, respond
+from restate_node.runtime.link.stream import LinkStream
+from restate_node.runtime.real.late import LateApplication
+from restate_node.types.access import AccessRole
+from restate_node.types.nodes import Role
+
+NO_ADMIN: Final = "this node lacks the role admin: connect to nodes that have it"
+
+
+class LinkApis:
+    """The interfaces of a node that is ready. Callers abort the stream afterwards."""
+
+    def __init__(self, node: Node, gate: Gate) -> None:
+        self.node = node
+        self.gate = gate
+        self._ingress = ingress_api(node, gate)
+        self._admin: AsgiApplication | None = None
+        self.request_count = 0
+
+    @property
+    def requests_max(self) -> int:
+        return self.node.live.options.ingress.concurrent_api_requests_limit
+
+    async def call(self, scope: Scope, ticket: bytes, stream: LinkStream) -> None:
+        """Answer a request to the ingress."""
+        scope[TICKET] = ticket
+        if (body := stream.whole_body()) is not None:
+            scope[WHOLE_BODY] = body
+        await answer_with(self._ingress, scope, stream)
+
+    async def admin(self, scope: Scope, stream: LinkStream) -> None:
+        """Answer a request to the admin API."""
+        if not self.node.has_role(Role.ADMIN):
+            respond(stream, 501, NO_ADMIN)
+            return
+        if self._admin is None:
+            self._admin = LateApplication(ADMIN_MODULE, partial(_admin_api, self.node, self.gate))
+        await answer_with(self._admin, scope, stream)
+
+    async def metrics(self, scope: Scope, stream: LinkStream) -> None:
+        """Answer with the text of `/metrics`."""
+        if self.refuses(scope, stream, AccessRole.READ):
+            return
+        assert self.node.metrics_page is not None, "a process sets it before it opens a port"
+        page = await self.node.metrics_page()
+        respond(stream, page.status, page.body)
+
+    def refuses(self, scope: Scope, stream: LinkStream, role: AccessRole) -> bool:
+        """Answer with a refusal unless the caller has the role."""
+        try:
+            self.gate.visit(scope).require(role)
+        except Denied as denied:
+            respond(stream, denied.status, str(denied))
+            return True
+        return False
+
+
+def _admin_api(node: Node, gate: Gate) -> AsgiApplication:
+    from restate_node.node.serving.admin_api import admin_api
+
+    return admin_api(node, gate)

@@ -1,0 +1,33 @@
+"""Reaches workers that are not in the pool: to discover their services, or to check their code."""
+
+from __future__ import annotations
+
+from restate_node.node.linking.session import NotAdmitted
+from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
+from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
+from restate_node.types.execution.schema import Deployment
+from restate_node.types.link import REFUSED
+from restate_node.workers.worker import WorkerConnection
+
+
+class DirectTransport:
+    """A `ServiceTransport` to one connection."""
+
+    def __init__(self, connection: WorkerConnection) -> None:
+        self._connection = connection
+
+    async def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
+        """See the port."""
+        return self._connection.open(address, head)
+
+    async def close(self) -> None:
+        """See the port. The connection has another owner."""
+
+
+async def discover_worker(connection: WorkerConnection, uri: str) -> Deployment:
+    """The services of a worker, as a deployment at this address. Raises NotAdmitted."""
+    address = DeploymentAddress(uri, use_http_11=False, additional_headers={})
+    try:
+        return await discover(DirectTransport(connection), address)
+    except DiscoveryFailed as error:
+        raise NotAdmitted(REFUSED, f"the application cannot be registered: {error}") from None

@@ -1,0 +1,193 @@
+"""One link on the workers' port: its join, its token, and its silence. See `node.linking.port`."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import structlog
+
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.node.linking.admission import Candidate
+from restate_node.node.linking.port import WorkersPort
+from restate_node.node.linking.session import Credentials, LinkSession, NotAdmitted
+from restate_node.protocol.workers.releases import application_named, uri_of
+from restate_node.roles.admin.replay.stored import StoredInvocations
+from restate_node.runtime.asgi import Scope
+from restate_node.runtime.link.connection import PAYLOAD_BYTES_MAX, LinkConnection
+from restate_node.runtime.link.requests import respond
+from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types import link as paths
+from restate_node.types.access import AccessRole
+from restate_node.types.link import LEFT, SILENT_S_MAX, Accepted, Joined, Joining, Offer
+from restate_node.workers.link_exchange import LinkedProcess
+from restate_node.workers.worker import Worker, WorkerOrigin
+
+logger = structlog.get_logger(__name__)
+
+JOIN_BYTES_MAX: Final = 32 * 1024
+"""For the head with the token, and again for the body."""
+UNSENT_BYTES_MAX: Final = 256 * 1024 * 1024
+NAME_CHARACTERS_MAX: Final = 128
+IDLE_POLL_S: Final = 0.1
+
+
+class LinkGuest:
+    """The `Guest` of a link, and the `Employer` of its session."""
+
+    def __init__(self, port: WorkersPort, address: str) -> None:
+        """The caller attaches `link` to the connection."""
+        self._port = port
+        self._node = port.node
+        self._credentials = Credentials(address, None)
+        self._joining: Joining | None = None
+        self._has_asked = False
+        self._session: LinkSession | None = None
+        self._unanswered: LinkStream | None = None
+        self.link = LinkConnection(self._on_request)
+        self.link.payload_bytes_max = JOIN_BYTES_MAX
+        self.link.at_close.append(lambda: port.forget(self))
+        port.receive(self)
+
+    @property
+    def worker(self) -> Worker | None:
+        return self._session and self._session.worker
+
+    def tick(self) -> None:
+        """See `Guest`."""
+        try:
+            self._check_token(self._credentials)
+        except NotAdmitted:
+            self.close()
+            return
+        if self.link.count_silence() >= SILENT_S_MAX or self.link.unsent_bytes > UNSENT_BYTES_MAX:
+            logger.warning("worker is silent, and disconnected", address=self._credentials.address)
+            self.link.close(f"the worker has not answered for {SILENT_S_MAX} s")
+        elif (worker := self.worker) is not None and not worker.is_stalled:
+            self._watch_answers(worker)
+
+    async def move(self) -> None:
+        """See `Guest`. The process repeats its open calls on its next link."""
+        assert self._session is not None, "a guest has joined"
+        worker = self._session.withdraw()
+        self.link.open("POST", paths.MOVE).finish()
+        for stream in list(self.link.served.values()):
+            if not stream.head[1].startswith(paths.OWN_PATHS):
+                stream.abort(LEFT)
+        if worker is not None:
+            await worker.drain()
+
+    def close(self) -> None:
+        """See `Guest`."""
+        self.link.close(LEFT)
+
+    # ------------------------------------------------------------ joining
+
+    def _on_request(self, _: LinkConnection, stream: LinkStream) -> None:
+        if self._session is None and (self._has_asked or stream.head[1] != paths.JOIN):
+            self.close()
+        elif self._session is None:
+            self._has_asked = True
+            self._node.tasks.spawn(TaskKind.CONNECTION, "join", self._answer_join(stream))
+        elif stream.head[1] == paths.TOKEN:
+            self._renew_token(stream)
+        else:
+            self._session.answer(stream)
+
+    async def _answer_join(self, stream: LinkStream) -> None:
+        port, credentials = self._port, self._credentials
+        credentials.authorization = dict(stream.head[2]).get("authorization")
+        try:
+            body = await stream.receive_all(JOIN_BYTES_MAX)
+            port.admission.identify(credentials)
+            self._joining = msgspec.json.decode(body, type=Joining)
+            if not self.link.is_open:
+                return
+            port.welcome(self)
+        except NotAdmitted as refusal:
+            respond(stream, refusal.status, str(refusal))
+        except (StreamBroken, BodyTooLarge, msgspec.DecodeError):
+            self.close()
+        else:
+            self.link.payload_bytes_max = PAYLOAD_BYTES_MAX
+            self._session = LinkSession(self.link, port.apis, self, self._node.tasks, credentials)
+            respond(stream, 200, msgspec.json.encode(Joined()))
+
+    def _renew_token(self, stream: LinkStream) -> None:
+        authorization = dict(stream.head[2]).get("authorization")
+        try:
+            self._check_token(Credentials(self._credentials.address, authorization))
+        except NotAdmitted as refusal:
+            respond(stream, refusal.status, str(refusal))
+        else:
+            self._credentials.authorization = authorization
+            respond(stream, 200)
+        stream.abort()
+
+    def _check_token(self, credentials: Credentials) -> None:
+        """Raise NotAdmitted unless the token allows what this link does."""
+        worker, joining = self.worker, self._joining
+        if worker is None or joining is None:
+            self._port.admission.identify(credentials)
+        else:
+            self._port.admission.authorize(credentials, joining.application, worker.services)
+
+    # ------------------------------------------------------------ `Employer`
+
+    async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
+        joining, credentials, version = self._joining, self._credentials, offer.version or ""
+        assert joining is not None, "a session follows the join"
+        origin = WorkerOrigin(
+            name=f"{joining.host[:NAME_CHARACTERS_MAX]}:{joining.pid}",
+            address=credentials.address,
+            token=self._port.admission.identify(credentials).name,
+            since_ms=self._node.clock.unix_ms(),
+        )
+        name, uri = joining.application, uri_of(joining.application, version)
+        candidate = Candidate(process, credentials, name, version, uri, offer.slots, origin)
+        worker = await self._port.admission.admit(candidate)
+        self._port.employ(self, worker)
+        return worker, Accepted()
+
+    def withdraw(self, worker: Worker) -> None:
+        self._port.dismiss(worker)
+
+    async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
+        """Two polls in a row cover a call that is on its way between partitions."""
+        if self.worker is None and self._port.apis.refuses(scope, stream, AccessRole.READ):
+            return
+        node, idle_polls = self._node, 0
+        stored = StoredInvocations(node.parts.calls, node.cache.partition_table)
+        while idle_polls < 2 and not stream.is_over:
+            await asyncio.sleep(IDLE_POLL_S)
+            idle_polls, before = 0, idle_polls
+            with suppress(Unanswered):
+                idle_polls = 0 if await stored.has_work(self._own_services()) else before + 1
+        respond(stream, 200)
+
+    def _own_services(self) -> tuple[str, ...] | None:
+        """Those of all versions of the application. None if the process has named none."""
+        if self._joining is None or not self._joining.application:
+            return None
+        found = application_named(self._node.cache.schema.value, self._joining.application)
+        versions = found.versions.values() if found else ()
+        return tuple(sorted({name for version in versions for name in version.services}))
+
+    # ------------------------------------------------------------ a blocked loop
+
+    def _watch_answers(self, worker: Worker) -> None:
+        """A worker whose oldest open head is the same at two ticks has blocked its loop."""
+        before = self._unanswered
+        waiting = (stream for stream in self.link.asked.values() if not stream.is_answered)
+        self._unanswered = next(waiting, None)
+        if before is not None and before is self._unanswered:
+            worker.is_stalled = True
+            self._node.tasks.spawn(TaskKind.CONNECTION, "stall", self._end_stall(worker, before))
+
+    async def _end_stall(self, worker: Worker, stream: LinkStream) -> None:
+        await stream.answered()
+        worker.is_stalled = False
+        self._node.workers.local.offer(worker)

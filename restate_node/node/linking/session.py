@@ -1,0 +1,184 @@
+"""One link after its join. It passes the requests of the process on, and makes it a worker.
+
+    joined ─ SERVE ─▶ discover ─▶ the `Employer` admits it ─▶ worker ─ LEAVE ─▶ its attempts end
+       ▲                                                                              │
+       └──────────────────────────────────────────────────────────────────────────────┘
+
+Invariant: whatever ends a session, its worker is withdrawn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from restate_node.node.linking.apis import LinkApis
+from restate_node.runtime.asgi import Scope
+from restate_node.runtime.asgi_calls import request_scope
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import respond
+from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types import link as paths
+from restate_node.types.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER, Accepted, Offer
+from restate_node.workers.link_exchange import LinkedProcess
+from restate_node.workers.worker import Worker
+
+OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
+NUMBER_BYTES_MAX: Final = 16
+
+
+class NotAdmitted(Exception):
+    """A process may not join or serve. The message is one line with the remedy."""
+
+    def __init__(self, status: int, reason: str) -> None:
+        super().__init__(reason)
+        self.status = status
+
+
+class Employer(Protocol):
+    """Decides whether a process gets attempts."""
+
+    async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
+        """Discover and register its services. Raises NotAdmitted."""
+        ...
+
+    def withdraw(self, worker: Worker) -> None:
+        """Give it no further attempts."""
+        ...
+
+    async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
+        """Answer the request `IDLE`."""
+        ...
+
+
+@dataclass(slots=True)
+class Credentials:
+    """What the gate gets to see with each request of a link on TCP."""
+
+    address: str
+    authorization: str | None
+
+
+class LinkSession:
+    """The requests of one process."""
+
+    def __init__(
+        self,
+        link: LinkConnection,
+        apis: LinkApis,
+        employer: Employer,
+        tasks: TaskCenter,
+        credentials: Credentials | None = None,
+    ) -> None:
+        self._link = link
+        self._apis = apis
+        self._employer = employer
+        self._tasks = tasks
+        self._credentials = credentials
+        self._process = LinkedProcess(link, apis.node.ports.signer)
+        self._changing = asyncio.Lock()
+        self.worker: Worker | None = None
+        link.at_close.append(self.withdraw)
+
+    def answer(self, stream: LinkStream) -> None:
+        """Serve a request of the process."""
+        apis = self._apis
+        if apis.request_count >= apis.requests_max and stream.head[1] != paths.LEAVE:
+            respond(stream, 503, f"more than {apis.requests_max} requests at once: try again later")
+            stream.abort()
+            return
+
+        def ended(task: asyncio.Task[None]) -> None:
+            apis.request_count -= 1
+            stream.abort(paths.LEFT if task.cancelled() else "")
+
+        apis.request_count += 1
+        self._tasks.spawn(TaskKind.REQUEST, "link request", self._route(stream), ended)
+
+    def withdraw(self) -> Worker | None:
+        """Give the process no further attempts. Returns its worker, which may still have some."""
+        worker, self.worker = self.worker, None
+        if worker is not None:
+            self._employer.withdraw(worker)
+        return worker
+
+    def _route(self, stream: LinkStream) -> Coroutine[Any, Any, None]:
+        path: str = stream.head[1]
+        if path.startswith(paths.OWN_PATHS):
+            return self._answer_own(stream, path)
+        try:
+            ticket = bytes.fromhex(dict(stream.head[2]).get(TICKET_HEADER, ""))
+        except ValueError:
+            ticket = b""
+        if len(ticket) != TICKET_BYTES:
+            return _refuse(stream, 400, f"a call needs the header {TICKET_HEADER}")
+        if self._credentials is not None:  # A caller must not choose the id of another's call.
+            digest = sha256(ticket).digest()
+            ticket = ticket[:SERIES_BYTES] + digest[: TICKET_BYTES - SERIES_BYTES]
+        return self._apis.call(self._scope(stream, path), ticket, stream)
+
+    async def _answer_own(self, stream: LinkStream, path: str) -> None:
+        own: dict[str, Callable[[LinkStream], Coroutine[Any, Any, None]]] = {
+            paths.SERVE: self._serve,
+            paths.SLOTS: self._set_slots,
+            paths.LEAVE: self._leave,
+        }
+        try:
+            if path in own:
+                async with self._changing:
+                    await own[path](stream)
+            elif path == paths.IDLE:
+                await self._employer.until_idle(self._scope(stream, path), stream)
+            elif path == paths.METRICS:
+                await self._apis.metrics(self._scope(stream, path), stream)
+            elif path.startswith(f"{paths.ADMIN}/"):
+                await self._apis.admin(self._scope(stream, path.removeprefix(paths.ADMIN)), stream)
+            else:
+                respond(stream, 404, "this node does not know the request: upgrade it")
+        except NotAdmitted as refusal:
+            respond(stream, refusal.status, str(refusal))
+        except (msgspec.DecodeError, BodyTooLarge):
+            respond(stream, 400, "the request is malformed, or too large")
+        except StreamBroken:
+            return
+        await stream.drained()
+
+    def _scope(self, stream: LinkStream, path: str) -> Scope:
+        scope, credentials = request_scope(stream.head[0], path, stream.head[2]), self._credentials
+        if credentials is not None:
+            scope["client"] = credentials.address, 0
+            if credentials.authorization is not None:
+                scope["headers"].insert(0, (b"authorization", credentials.authorization.encode()))
+        return scope
+
+    async def _serve(self, stream: LinkStream) -> None:
+        offer = msgspec.json.decode(await stream.receive_all(OFFER_BYTES_MAX), type=Offer)
+        self.withdraw()
+        self._process.is_leaving = False
+        self.worker, accepted = await self._employer.hire(self._process, offer)
+        if not self._link.is_open:
+            self.withdraw()
+        respond(stream, 200, msgspec.json.encode(accepted))
+
+    async def _set_slots(self, stream: LinkStream) -> None:
+        slots = msgspec.json.decode(await stream.receive_all(NUMBER_BYTES_MAX), type=int)
+        if self.worker is not None:
+            self.worker.slots = slots
+            self._apis.node.workers.local.offer(self.worker)
+        respond(stream, 200)
+
+    async def _leave(self, stream: LinkStream) -> None:
+        self._process.is_leaving = True
+        if (worker := self.withdraw()) is not None:
+            await worker.drain()
+        respond(stream, 200)
+
+
+async def _refuse(stream: LinkStream, status: int, reason: str) -> None:
+    respond(stream, status, reason)

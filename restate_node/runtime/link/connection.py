@@ -1,0 +1,154 @@
+"""A link: a connection on which both sides open streams.
+
+    kind:u8 │ stream:i64le │ length:u32le │ payload
+
+Each side gives positive numbers to the streams that it opens, and knows those of the other side by
+their negatives. So the two sides are the same code. The frames of one turn of the loop leave in one
+write. A side ignores frames of a kind that it does not know, so later releases can add some.
+
+A link has no timeout of its own. Where the kernel does not report the end of the other side, the
+owner sends pings, and counts the seconds of silence with `count_silence`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from struct import Struct
+from typing import Final, Protocol, cast
+
+from restate_node.runtime.link.stream import FrameKind, LinkStream
+
+FRAME_HEAD: Final = Struct("<BqI")
+PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Only heads can be larger than a window."""
+PING_FRAME: Final = FRAME_HEAD.pack(FrameKind.PING, 0, 0)
+KINDS_MAX: Final = 32
+"""Text begins with a higher byte, so a server of another protocol is noticed at once."""
+
+
+class Pipe(Protocol):
+    """What a link needs of its connection. A transport of asyncio has it."""
+
+    def write(self, data: bytes, /) -> None: ...
+
+    def abort(self) -> None: ...
+
+    def is_closing(self) -> bool: ...
+
+    def get_write_buffer_size(self) -> int: ...
+
+
+class LinkConnection(asyncio.Protocol):
+    """One end of a link."""
+
+    def __init__(self, serve: Callable[[LinkConnection, LinkStream], None]) -> None:
+        """`serve` gets each stream that the other side opens, once its head is there."""
+        self._serve = serve
+        self._loop = asyncio.get_running_loop()
+        self._pipe: Pipe | None = None
+        self._outgoing: list[bytes] = []
+        self._incomplete = b""
+        self._opened_count = 0
+        self._silences = 0
+        self._owes_pong = False
+        self.payload_bytes_max = PAYLOAD_BYTES_MAX
+        self.asked: dict[int, LinkStream] = {}
+        """The streams that this side has opened, oldest first."""
+        self.served: dict[int, LinkStream] = {}
+        self.is_open = True
+        self.is_foreign = False
+        """The other side has sent something that is no link."""
+        self.at_close: list[Callable[[], object]] = []
+
+    @property
+    def unsent_bytes(self) -> int:
+        return 0 if self._pipe is None else self._pipe.get_write_buffer_size()
+
+    def attach(self, pipe: Pipe) -> None:
+        """Use this pipe, which calls `data_received` and `connection_lost`."""
+        self._pipe = pipe
+
+    def open(self, method: str, path: str, headers: Iterable[tuple[str, str]] = ()) -> LinkStream:
+        """Begin a request. On a closed link, the stream is broken."""
+        self._opened_count += 1
+        stream = self._add(self._opened_count, self.asked)
+        if not self.is_open:
+            stream.end()
+        stream.start(method, path, tuple(headers))
+        return stream
+
+    def count_silence(self) -> int:
+        """How many calls in a row, with this one, have found that nothing has arrived. A caller
+        whose own loop was blocked has not called, so it does not accuse the other side.
+        """
+        self._silences += 1
+        return self._silences - 1
+
+    def close(self, reason: str = "") -> None:
+        """Send what the pipe takes at once, and break all streams with that reason. Idempotent."""
+        pipe = self._pipe
+        self._flush()
+        self._end(reason)
+        if pipe is not None:
+            pipe.abort()
+
+    def _end(self, reason: str) -> None:
+        self._pipe, self.is_open = None, False
+        for stream in (*self.asked.values(), *self.served.values()):
+            stream.end(reason)
+        while self.at_close:
+            self.at_close.pop()()
+
+    def _add(self, number: int, streams: dict[int, LinkStream]) -> LinkStream:
+        forget = partial(streams.__delitem__, number)
+        stream = streams[number] = LinkStream(partial(self._write, number), forget, number > 0)
+        return stream
+
+    def _write(self, number: int, kind: int, payload: bytes) -> None:
+        if not self._outgoing:
+            self._loop.call_soon(self._flush)
+        self._outgoing += FRAME_HEAD.pack(kind, number, len(payload)), payload
+
+    def _flush(self) -> None:
+        outgoing, self._outgoing, self._owes_pong = self._outgoing, [], False
+        if outgoing and self._pipe is not None and not self._pipe.is_closing():
+            self._pipe.write(b"".join(outgoing))
+
+    def _take(self, kind: int, number: int, payload: bytes) -> None:
+        stream = (self.asked if number > 0 else self.served).get(number)
+        if stream is not None:
+            stream.take(kind, payload)
+        elif kind == FrameKind.HEAD and number < 0:
+            stream = self._add(number, self.served)
+            stream.take(kind, payload)
+            self._serve(self, stream)
+        elif kind == FrameKind.PING and not self._owes_pong:
+            self._owes_pong = True
+            self._write(0, FrameKind.PONG, b"")
+
+    # ------------------------------------------------------------ asyncio.Protocol
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.attach(cast(asyncio.Transport, transport))
+
+    def data_received(self, data: bytes) -> None:
+        data, position, self._silences = self._incomplete + data, 0, 0
+        try:
+            while self.is_open and len(data) - position >= FRAME_HEAD.size:
+                kind, number, length = FRAME_HEAD.unpack_from(data, position)
+                if kind >= KINDS_MAX or length > self.payload_bytes_max:
+                    raise ValueError("the other side speaks another protocol")
+                start = position + FRAME_HEAD.size
+                if len(data) - start < length:
+                    break
+                position = start + length
+                self._take(kind, -number, data[start:position])
+        except (ValueError, RecursionError):
+            self.is_foreign = True
+            self.close()
+        self._incomplete = data[position:] if self.is_open else b""
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end("")

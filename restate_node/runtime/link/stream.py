@@ -1,0 +1,248 @@
+"""One request and its response on a link. Both directions work alike, and end on their own.
+
+    HEAD ─▶ DATA… ─▶ LAST          the receiver returns CREDIT for the bytes that it has taken
+    NOTE at any moment             a word about the stream, apart from its body
+    RESET at any moment            the sender has forgotten the stream, and may say why
+
+Invariant: at most `WINDOW_BYTES` of a direction are on their way or unread. So a link never has to
+stop reading, and a stream without a reader holds up no other.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable
+from enum import IntEnum
+from math import inf
+from typing import Any, Final, cast
+
+from restate_node.runtime.waiters import Waiters
+
+WINDOW_BYTES: Final = 256 * 1024
+REASON_BYTES_MAX: Final = 1024
+
+
+class FrameKind(IntEnum):
+    """The numbers never change: workers and nodes of different releases use them."""
+
+    HEAD = 0
+    """JSON: method, path and headers, or status and headers."""
+    DATA = 1
+    LAST = 2
+    """The last data of its direction. A small body is this one frame."""
+    CREDIT = 3
+    RESET = 4
+    NOTE = 5
+    PING = 6
+    """Belongs to no stream. Release 0.4.0 knows none of the kinds from NOTE on."""
+    PONG = 7
+
+
+class StreamBroken(Exception):
+    """The stream has ended early. The other side may have worked on it."""
+
+
+class BodyTooLarge(Exception):
+    """The other side has sent more than the reader accepts."""
+
+
+class LinkStream:
+    """One side of a stream. All waits are cancellation-safe."""
+
+    def __init__(
+        self, write: Callable[[int, bytes], None], forget: Callable[[], None], is_asked: bool
+    ) -> None:
+        self._write = write
+        self._forget = forget
+        self._first_types = (int,) if is_asked else (str, str)
+        self._changes = Waiters()
+        self.head: list[Any] = []
+        """That of the other side. Empty until it has arrived."""
+        self.is_over = False
+        self.is_aborted = False
+        """This side has ended the stream early."""
+        self.reason = ""
+        """Why the stream has ended early, if that is known."""
+        self.is_answered = False
+        """The other side has sent its head, or a note."""
+        self.ends_by_itself = True
+        """If False, the stream stays after the end of both bodies, until a side aborts it."""
+        self.on_note: Callable[[str], None] | None = None
+        self.on_end: Callable[[], None] | None = None
+        self._unread: list[bytes] = []
+        self._room_bytes = WINDOW_BYTES
+        self._owed_bytes = 0
+        self._has_all = False
+        self._backlog = deque[memoryview]()
+        self.backlog_bytes = 0
+        self._credit_bytes = WINDOW_BYTES
+        self.is_finished = False
+        self._has_sent_all = False
+
+    # ------------------------------------------------------------ sending
+
+    def start(self, *head: object) -> None:
+        """Send the head."""
+        if not self.is_over:
+            self._write(FrameKind.HEAD, json.dumps(head).encode())
+
+    def note(self, text: str) -> None:
+        """Send a note. It overtakes a body that waits for credit."""
+        if not self.is_over:
+            self._write(FrameKind.NOTE, text.encode())
+
+    def send(self, data: bytes, *, is_last: bool = False) -> None:
+        """Queue bytes of the body. After the end of this direction they vanish."""
+        if self.is_finished or self.is_over or not (data or is_last):
+            return
+        self.is_finished = is_last
+        if not self._backlog and len(data) <= self._credit_bytes:
+            self._put(data, is_last)
+            return
+        self._backlog.append(memoryview(data))
+        self.backlog_bytes += len(data)
+        self._send_backlog()
+
+    def finish(self) -> None:
+        """End the body. Idempotent."""
+        self.send(b"", is_last=True)
+
+    async def drained(self) -> None:
+        """Wait until all that was queued has left, or the stream is over."""
+        while self._backlog:
+            await self._changes.wait()
+
+    def abort(self, reason: str = "") -> None:
+        """Forget the stream, and inform the other side. Idempotent."""
+        if not self.is_over:
+            self._write(FrameKind.RESET, reason.encode(errors="replace")[:REASON_BYTES_MAX])
+            self.is_aborted = True
+            self.end(reason)
+
+    def _send_backlog(self) -> None:
+        while self._backlog and self._credit_bytes:
+            first = self._backlog.popleft()
+            piece, rest = first[: self._credit_bytes], first[self._credit_bytes :]
+            if rest:
+                self._backlog.appendleft(rest)
+            self.backlog_bytes -= len(piece)
+            self._put(bytes(piece), self.is_finished and not self._backlog)
+
+    def _put(self, data: bytes, is_last: bool) -> None:
+        self._credit_bytes -= len(data)
+        self._write(FrameKind.LAST if is_last else FrameKind.DATA, data)
+        self._has_sent_all = is_last
+        if is_last and self._has_all and self.ends_by_itself:
+            self.end()
+
+    # ------------------------------------------------------------ receiving
+
+    @property
+    def is_read(self) -> bool:
+        """Whether `receive` has returned the whole body."""
+        return self._has_all and not self._unread
+
+    def whole_body(self) -> bytes | None:
+        """The body if all of it has arrived. Call it before `receive`, which also returns it."""
+        return b"".join(self._unread) if self._has_all else None
+
+    async def started(self) -> list[Any]:
+        """The head of the other side. Raises StreamBroken."""
+        while not self.head:
+            if self.is_over:
+                raise StreamBroken
+            await self._changes.wait()
+        return self.head
+
+    async def answered(self) -> None:
+        """Wait until `is_answered`, or until the stream is over."""
+        while not (self.is_answered or self.is_over):
+            await self._changes.wait()
+
+    async def receive(self) -> bytes:
+        """The next bytes of the body, b"" at its end. Raises StreamBroken."""
+        while not self._unread:
+            if self._has_all:
+                return b""
+            if self.is_over:
+                raise StreamBroken
+            await self._changes.wait()
+        data, self._unread = b"".join(self._unread), []
+        self._owed_bytes += len(data)
+        if self._owed_bytes >= WINDOW_BYTES // 2 and not (self._has_all or self.is_over):
+            self._write(FrameKind.CREDIT, self._owed_bytes.to_bytes(4))
+            self._room_bytes += self._owed_bytes
+            self._owed_bytes = 0
+        return data
+
+    async def receive_all(self, bytes_max: float = inf) -> bytes:
+        """The rest of the body. Raises StreamBroken, BodyTooLarge. Cancellation loses what was
+        read.
+        """
+        pieces: list[bytes] = []
+        while not self.is_read:
+            pieces.append(await self.receive())
+            if (bytes_max := bytes_max - len(pieces[-1])) < 0:
+                raise BodyTooLarge
+        return b"".join(pieces)
+
+    async def ended(self) -> None:
+        """Wait until the stream is over, in whichever way."""
+        while not self.is_over:
+            await self._changes.wait()
+
+    # ------------------------------------------------------------ for the link
+
+    def take(self, kind: int, payload: bytes) -> None:
+        """Apply a frame of the other side. Raises ValueError if it is malformed."""
+        match kind:
+            case FrameKind.HEAD:
+                self.head, self.is_answered = _head_in(payload, self._first_types), True
+            case FrameKind.DATA | FrameKind.LAST:
+                self._room_bytes -= len(payload)
+                if self._room_bytes < 0:
+                    raise ValueError("the other side ignores the window")
+                if payload:
+                    self._unread.append(payload)
+                self._has_all = kind == FrameKind.LAST
+                if self._has_all and self._has_sent_all and self.ends_by_itself:
+                    self.end()
+            case FrameKind.CREDIT:
+                self._credit_bytes = min(self._credit_bytes + int.from_bytes(payload), WINDOW_BYTES)
+                self._send_backlog()
+            case FrameKind.RESET:
+                self.end(payload[:REASON_BYTES_MAX].decode(errors="replace"))
+            case FrameKind.NOTE:
+                self.is_answered = True
+                if self.on_note is not None:
+                    self.on_note(payload.decode())
+            case _:
+                pass
+        self._changes.wake()
+
+    def end(self, reason: str = "") -> None:
+        """End the stream in both directions. What has arrived can still be read."""
+        if not self.is_over:
+            self.is_over, self.reason = True, reason
+            self._backlog.clear()
+            self.backlog_bytes = 0
+            self._forget()
+            self._changes.wake()
+            on_end, self.on_end, self.on_note = self.on_end, None, None
+            if on_end is not None:
+                on_end()
+
+
+def _head_in(payload: bytes, first_types: tuple[type, ...]) -> list[Any]:
+    """Decode a head: values of these types, and then the headers. Raises ValueError."""
+    head = json.loads(payload.decode())
+    try:
+        *first, headers = head
+        if tuple(map(type, first)) == first_types and type(headers) is list:
+            for name, value in cast("list[Any]", headers):
+                str.encode(name + value)
+            return head
+    except TypeError:
+        pass
+    raise ValueError("the head is malformed")

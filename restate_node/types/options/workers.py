@@ -1,0 +1,26 @@
+"""The table `[workers]`: the port for workers that dial in."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from restate_node.types.options.choices import TlsMode
+from restate_node.types.options.ports import PORT_MAX
+from restate_node.types.options.settings import choice, count, text
+from restate_node.types.options.tls import PORT_MODE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkersOptions:
+    """Where workers connect. Nodes with the role http-ingress serve it."""
+
+    bind_port: Annotated[
+        int | None,
+        count("Port to listen on, such as 9072. Unset: closed.", minimum=1, maximum=PORT_MAX),
+    ] = None
+    bind_ip: Annotated[
+        str | None,
+        text("Local address to listen on. Unset: the node's bind-ip, or loopback without tokens."),
+    ] = None
+    tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None

@@ -1,0 +1,18 @@
+"""The pool of workers: processes that have dialed a node, and run handlers on that connection.
+
+    leader ─▶ pool ─▶ waiting_line ─ claims ─┬▶ local_workers ─▶ worker ─▶ a link, or a tunnel
+                                             └▶ relay ═ fabric_pipe ═▶ another node's local_workers
+
+    pool           the `ServiceTransport` for their deployments
+    waiting_line   the attempts of this node that wait for a slot of one service
+    claims         what a line asks of a node that has workers
+    local_workers  the workers of this node, whose slots it hands out
+    worker         one of them, and an exchange that holds a slot
+    link_exchange  exchanges over a link
+    presence       which node has which workers: soft state, never metadata
+    relay          claims and exchanges through another node
+    fabric_pipe    the bytes of a relay, as messages of the fabric
+
+The processes of an embedded node are such workers, too. The role `worker` is something else: it
+runs the partitions, whose leaders make the attempts.
+"""

@@ -1,0 +1,138 @@
+"""Pipes between two nodes, for the links of relays. Their bytes travel as one-way messages.
+
+The fabric may lose those. So they have numbers, and each side checks now and then that all have
+arrived. A gap or a failed check closes the pipe, as a lost connection would.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.router import Reply
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
+from restate_node.types.messages.workers import CheckPipe, ClosePipe, Noted, PipeBytes
+
+CHECK_PAUSE_S: Final = 1.0
+CHECK_TIMEOUT_S: Final = 10.0
+MESSAGE_BYTES_MAX: Final = 1024 * 1024
+
+
+class FabricPipe:
+    """One end. See `runtime.link.connection.Pipe`."""
+
+    def __init__(
+        self, fabric: Fabric, peer: GenerationalNodeId, number: int, link: LinkConnection
+    ) -> None:
+        self._fabric = fabric
+        self._peer = peer
+        self._number = number
+        self._link = link
+        self._held: list[bytes] | None = []
+        """Until the first check has opened the fabric's connection: it would drop them."""
+        self._sent = 0
+        self.received = 0
+        self._is_closed = False
+        link.attach(self)
+        self._check()
+
+    def write(self, data: bytes) -> None:
+        if self._held is not None:
+            self._held.append(data)
+            return
+        for start in range(0, len(data), MESSAGE_BYTES_MAX):
+            piece = data[start : start + MESSAGE_BYTES_MAX]
+            self._fabric.notify(self._peer, PipeBytes(self._number, self._sent, piece))
+            self._sent += 1
+
+    def abort(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._fabric.notify(self._peer, ClosePipe(self._number))
+            self._link.connection_lost(None)
+
+    def is_closing(self) -> bool:
+        return self._is_closed
+
+    def get_write_buffer_size(self) -> int:
+        return sum(map(len, self._held or ()))
+
+    def receive(self, message: PipeBytes) -> None:
+        if message.number == self.received:
+            self.received += 1
+            self._link.data_received(message.data)
+        else:
+            self.abort()
+
+    def _check(self) -> None:
+        if not self._is_closed:
+            check = CheckPipe(self._number, self._sent, is_first=self._held is not None)
+            self._fabric.submit(self._peer, check, self._checked, timeout_s=CHECK_TIMEOUT_S)
+
+    def _checked(self, answer: msgspec.Struct | RpcFailure) -> None:
+        if isinstance(answer, RpcFailure):
+            self.abort()
+        elif not self._is_closed:
+            held, self._held = self._held, None
+            self.write(b"".join(held or ()))
+            asyncio.get_running_loop().call_later(CHECK_PAUSE_S, self._check)
+
+
+class FabricPipes:
+    """All pipes of a node."""
+
+    def __init__(self, fabric: Fabric, accept: Callable[[], LinkConnection]) -> None:
+        """`accept` returns the link for a pipe that another node opens."""
+        self._fabric = fabric
+        self._accept = accept
+        self._numbers = count(1)
+        self._pipes: dict[tuple[GenerationalNodeId | None, int], FabricPipe] = {}
+        fabric.router.on(PipeBytes, self._on_bytes)
+        fabric.router.on(CheckPipe, self._on_check)
+        fabric.router.on(ClosePipe, self._on_close)
+
+    def open(self, peer: GenerationalNodeId, link: LinkConnection) -> None:
+        """Give the link a pipe to that node. It can be used at once."""
+        self._add(peer, next(self._numbers), link)
+
+    def close(self, is_kept: Callable[[GenerationalNodeId | None], bool]) -> None:
+        """Close the pipes to all other nodes."""
+        for (peer, _), pipe in list(self._pipes.items()):
+            if not is_kept(peer):
+                pipe.abort()
+
+    def _add(self, peer: GenerationalNodeId, number: int, link: LinkConnection) -> FabricPipe:
+        pipe = self._pipes[peer, number] = FabricPipe(self._fabric, peer, number, link)
+        link.at_close.append(lambda: self._forget(peer, number))
+        return pipe
+
+    def _forget(self, peer: GenerationalNodeId, number: int) -> None:
+        del self._pipes[peer, number]
+
+    def _on_bytes(self, peer: Peer, message: PipeBytes, reply: Reply) -> None:
+        reply(None)
+        if (pipe := self._pipes.get((peer.node, -message.pipe))) is not None:
+            pipe.receive(message)
+
+    def _on_check(self, peer: Peer, check: CheckPipe, reply: Reply) -> None:
+        pipe = self._pipes.get((peer.node, -check.pipe))
+        if pipe is None and check.is_first and check.pipe > 0 and peer.node is not None:
+            pipe = self._add(peer.node, -check.pipe, self._accept())
+        if pipe is not None and pipe.received >= check.sent:
+            reply(Noted())
+            return
+        if pipe is not None:
+            pipe.abort()
+        reply(RpcFailure(RpcCode.FAILED, "the pipe is closed"))
+
+    def _on_close(self, peer: Peer, message: ClosePipe, reply: Reply) -> None:
+        reply(None)
+        if (pipe := self._pipes.get((peer.node, -message.pipe))) is not None:
+            pipe.abort()

@@ -1,0 +1,147 @@
+"""Hands out the slots of the workers that are connected to this node, to leaders on all nodes.
+
+While claims wait, the attempts that hold the slots are asked to give way if they only wait.
+
+Drives `protocol.workers.slots`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from restate_node.protocol.workers.slots import SlotQueue
+from restate_node.runtime.services import (
+    EndpointAddress,
+    FailureCause,
+    RequestHead,
+    ServiceUnreachable,
+)
+from restate_node.types.messages.workers import WorkerGroup
+from restate_node.workers.claims import ClaimState, OnChange, Wanted
+from restate_node.workers.worker import GiveWay, SlottedExchange, Worker
+
+
+class LocalClaim:
+    """See `Claim`."""
+
+    __slots__ = ("_workers", "on_change", "state", "wanted", "worker")
+
+    def __init__(self, workers: LocalWorkers, wanted: Wanted, on_change: OnChange) -> None:
+        self._workers = workers
+        self.wanted = wanted
+        self.on_change = on_change
+        self.state = ClaimState.QUEUED
+        self.worker: Worker | None = None
+
+    def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
+        return self._workers.open(self, address, head)
+
+    def cancel(self) -> None:
+        self._workers.cancel(self)
+
+
+class LocalWorkers:
+    """The `SlotHolder` for this node."""
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        """`on_change` runs after each change of `groups`."""
+        self._on_change = on_change
+        self._queues: dict[str, SlotQueue[Worker, LocalClaim]] = {}
+        self._counts = Counter[tuple[str, frozenset[str]]]()
+        self.groups: tuple[WorkerGroup, ...] = ()
+
+    def __iter__(self) -> Iterator[Worker]:
+        return (worker for queue in self._queues.values() for worker in queue.workers)
+
+    def add(self, worker: Worker) -> None:
+        """Give the worker attempts. Idempotent."""
+        if not worker.is_in_pool:
+            worker.is_in_pool = True
+            self._queues.setdefault(worker.uri, SlotQueue()).workers.append(worker)
+            self._count(worker, 1)
+            self.offer(worker)
+
+    def remove(self, worker: Worker) -> None:
+        """Give the worker no further attempts. Those that it has go on. Idempotent."""
+        if worker.is_in_pool:
+            worker.is_in_pool = False
+            self._queues[worker.uri].workers.remove(worker)
+            self._count(worker, -1)
+            self._forget_if_empty(worker.uri)
+
+    def offer(self, worker: Worker) -> None:
+        """Give the worker's free slots to waiting claims."""
+        if worker.is_in_pool and (queue := self._queues[worker.uri]).claims:
+            for claim in queue.grants(worker):
+                claim.state, claim.worker = ClaimState.GRANTED, worker
+                claim.on_change(claim)
+
+    def claim(self, wanted: Wanted, on_change: OnChange) -> LocalClaim:
+        """See `SlotHolder`."""
+        claim = LocalClaim(self, wanted, on_change)
+        queue = self._queues.get(wanted.uri)
+        if queue is None:  # The asking node will soon hear that the workers have left.
+            queue = self._queues[wanted.uri] = SlotQueue()
+        if wanted.needs_slot and wanted.service is not None:
+            claim.worker = queue.take(wanted.service)
+            if claim.worker is None:
+                self._queue(queue, claim, wanted.service)
+        else:
+            claim.worker = queue.any_worker(wanted.service)
+            self._forget_if_empty(wanted.uri)
+        if claim.worker is not None:
+            claim.state = ClaimState.GRANTED
+        return claim
+
+    def open(
+        self, claim: LocalClaim, address: EndpointAddress, head: RequestHead
+    ) -> SlottedExchange:
+        """See `Claim`."""
+        worker = claim.worker
+        assert worker is not None, "the claim is granted"
+        if not worker.is_in_pool:
+            self.cancel(claim)
+            raise ServiceUnreachable(address, FailureCause.LEFT, "the worker has left")
+        exchange = SlottedExchange(worker.connection.open(address, head))
+        worker.exchanges[exchange] = None
+        exchange.at_end.append(partial(self._ended, claim, exchange))
+        queue = self._queues[worker.uri]
+        if queue.claims and worker.slots is not None and queue.first_claim_for(worker):
+            exchange.ask(GiveWay.IF_WAITING)
+        return exchange
+
+    def cancel(self, claim: LocalClaim) -> None:
+        """See `Claim`."""
+        worker, claim.worker, uri = claim.worker, None, claim.wanted.uri
+        if worker is not None and claim.wanted.needs_slot:
+            worker.taken -= 1
+            self.offer(worker)
+        elif uri in self._queues:
+            self._queues[uri].claims.pop(claim, None)
+            self._forget_if_empty(uri)
+
+    def _queue(self, queue: SlotQueue[Worker, LocalClaim], claim: LocalClaim, service: str) -> None:
+        is_first = service not in queue.claims.values()
+        queue.claims[claim] = service
+        for worker in queue.workers if is_first else ():
+            if worker.slots is not None and service in worker.services:
+                worker.ask_all(GiveWay.IF_WAITING)
+
+    def _ended(self, claim: LocalClaim, exchange: SlottedExchange) -> None:
+        assert claim.worker is not None
+        del claim.worker.exchanges[exchange]
+        claim.worker.ends.wake()
+        self.cancel(claim)
+
+    def _count(self, worker: Worker, change: int) -> None:
+        self._counts[worker.uri, worker.services] += change
+        self._counts = +self._counts
+        self.groups = tuple(WorkerGroup(*key, count) for key, count in self._counts.items())
+        self._on_change()
+
+    def _forget_if_empty(self, uri: str) -> None:
+        queue = self._queues.get(uri)
+        if queue is not None and not (queue.workers or queue.claims):
+            del self._queues[uri]

@@ -1,0 +1,105 @@
+"""Tells all other nodes which workers this one has, and keeps what they tell.
+
+This is soft state: a node sends it to each new generation of the others, and what a dead node has
+said does not count. A cluster without workers sends nothing, and runs no task for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, TypeAlias
+
+import msgspec
+
+from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.router import Reply
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.watch import Watch, first_change, revisions
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.messages.fabric import Peer, RpcFailure
+from restate_node.types.messages.workers import Noted, WorkerGroup, WorkersHere
+
+RETRY_S: Final = 0.5
+
+Groups: TypeAlias = tuple[WorkerGroup, ...]
+
+
+class Presence:
+    """Who has workers."""
+
+    def __init__(
+        self,
+        me: GenerationalNodeId,
+        fabric: Fabric,
+        alive: Watch[frozenset[GenerationalNodeId]],
+        tasks: TaskCenter,
+        on_change: Callable[[], None],
+    ) -> None:
+        """`on_change` runs when `others` may have changed."""
+        self._me = me
+        self._fabric = fabric
+        self.alive = alive
+        self._tasks = tasks
+        self._on_change = on_change
+        self._own = Watch[Groups](())
+        self._heard: dict[PlainNodeId, tuple[GenerationalNodeId, Groups]] = {}
+        self._confirmed: dict[PlainNodeId, tuple[GenerationalNodeId, Groups | None]] = {}
+        """What each node knows of this one. None if a message may or may not have arrived."""
+        self._sending: set[PlainNodeId] = set()
+        self._task: asyncio.Task[None] | None = None
+        fabric.router.on(WorkersHere, self._hear)
+
+    def others(self) -> Iterator[tuple[GenerationalNodeId, Groups]]:
+        """The workers of the other living nodes."""
+        return (heard for heard in self._heard.values() if heard[0] in self.alive.value)
+
+    def announce(self, groups: Groups) -> None:
+        """This node now has these workers."""
+        self._own.set(groups)
+        self._start()
+
+    def _start(self) -> None:
+        if self._task is None:
+            self._task = self._tasks.spawn(TaskKind.MEMBERSHIP, "presence", self._run())
+
+    async def _run(self) -> None:
+        alive = None
+        while True:
+            seen = revisions(self.alive, self._own)
+            if alive != self.alive.value:
+                alive = self.alive.value
+                self._on_change()
+            for node in sorted(self.alive.value, key=lambda node: node.id):
+                self._send(node)
+            await first_change(*seen)
+
+    def _send(self, node: GenerationalNodeId) -> None:
+        """One message at a time, so that an older one cannot arrive last."""
+        generation, known = self._confirmed.get(node.id, (node, ()))
+        is_news = self._own.value != (known if generation == node else ())
+        if is_news and node.id != self._me.id and node.id not in self._sending:
+            self._sending.add(node.id)
+            groups = self._own.value
+            self._fabric.submit(node, WorkersHere(groups), partial(self._sent, node, groups))
+
+    def _sent(
+        self, node: GenerationalNodeId, groups: Groups, answer: msgspec.Struct | RpcFailure
+    ) -> None:
+        has_failed = isinstance(answer, RpcFailure)
+        self._confirmed[node.id] = node, None if has_failed else groups
+        asyncio.get_running_loop().call_later(RETRY_S if has_failed else 0, self._send_again, node)
+
+    def _send_again(self, node: GenerationalNodeId) -> None:
+        self._sending.discard(node.id)
+        self._own.touch()
+
+    def _hear(self, peer: Peer, message: WorkersHere, reply: Reply) -> None:
+        reply(Noted())
+        if (node := peer.node) is not None:
+            generation, _ = self._heard.get(node.id, (node, ()))
+            if node.generation >= generation.generation:
+                self._heard[node.id] = node, message.groups
+                self._start()
+                self._on_change()

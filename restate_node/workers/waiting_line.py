@@ -1,0 +1,168 @@
+"""The requests of this node that wait for a worker of one service, and their claims.
+
+Invariant: while a request waits, each node that has a worker for it either has a claim, or is not
+needed yet because other claims are still unanswered.
+
+Drives `protocol.workers.spreading`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from restate_node.protocol.workers.spreading import next_source
+from restate_node.runtime.services import (
+    EndpointAddress,
+    FailureCause,
+    RequestHead,
+    ServiceUnreachable,
+)
+from restate_node.workers.claims import Claim, ClaimState, SlotHolder, Wanted
+from restate_node.workers.worker import SlottedExchange
+
+
+@dataclass(eq=False, slots=True)
+class _Source:
+    """See `protocol.workers.spreading.Source`."""
+
+    holder: SlotHolder
+    workers: int
+    is_local: bool
+    loads: Counter[SlotHolder]
+    is_full: bool = False
+    claims: dict[Claim, None] = field(default_factory=dict[Claim, None])
+
+    @property
+    def claim_count(self) -> int:
+        return len(self.claims)
+
+    @property
+    def running(self) -> int:
+        return self.loads[self.holder]
+
+    def ended(self) -> None:
+        self.loads[self.holder] -= 1
+        if not self.loads[self.holder]:
+            del self.loads[self.holder]
+
+    def cancel_claims(self) -> None:
+        claims, self.claims, self.is_full = self.claims, {}, False
+        for claim in claims:
+            claim.cancel()
+
+
+class _Waiter(NamedTuple):
+    address: EndpointAddress
+    head: RequestHead
+    since_s: float
+
+
+class WaitingLine:
+    """The first slot that arrives goes to the oldest request."""
+
+    def __init__(self, wanted: Wanted, local: SlotHolder, loads: Counter[SlotHolder]) -> None:
+        """`loads` counts the open exchanges at each holder, for all services of the deployment."""
+        self._wanted = wanted
+        self._local = local
+        self._loads = loads
+        self._loop = asyncio.get_running_loop()
+        self._sources: dict[SlotHolder, _Source] = {}
+        self._waiters = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
+
+    def __len__(self) -> int:
+        return len(self._waiters)
+
+    @property
+    def has_workers(self) -> bool:
+        return bool(self._sources)
+
+    @property
+    def waiting_s(self) -> float:
+        """How long the oldest request has waited."""
+        now_s = self._loop.time()
+        return now_s - next((waiter.since_s for waiter in self._waiters.values()), now_s)
+
+    def use(self, holders: Mapping[SlotHolder, int]) -> None:
+        """From now on, these nodes have so many workers."""
+        for holder in [holder for holder in self._sources if holder not in holders]:
+            self._sources.pop(holder).cancel_claims()
+        for holder, count in holders.items():
+            new = _Source(holder, count, holder is self._local, self._loads)
+            self._sources.setdefault(holder, new).workers = count
+        self._claim_enough()
+
+    async def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
+        """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
+        opened: asyncio.Future[SlottedExchange] = self._loop.create_future()
+        self._waiters[opened] = _Waiter(address, head, self._loop.time())
+        self._claim_enough()
+        try:
+            return await opened
+        except asyncio.CancelledError:
+            if self._waiters.pop(opened, None) is not None:
+                self._claim_enough()
+            elif not opened.cancelled() and opened.exception() is None:
+                opened.result().abort()
+            raise
+
+    def dismiss(self, cause: FailureCause, detail: str) -> None:
+        """End the wait of all requests with an error."""
+        while (first := self._pop_waiter()) is not None:
+            first[0].set_exception(ServiceUnreachable(first[1].address, cause, detail))
+        self._claim_enough()
+
+    def _claim_enough(self) -> None:
+        while self._waiters and (source := next_source(self._sources.values(), len(self._waiters))):
+            claim = source.holder.claim(self._wanted, partial(self._changed, source))
+            source.claims[claim] = None
+            self._follow(source, claim)
+        if not self._waiters:
+            for source in self._sources.values():
+                if source.claims:
+                    source.cancel_claims()
+
+    def _changed(self, source: _Source, claim: Claim) -> None:
+        self._follow(source, claim)
+        self._claim_enough()
+
+    def _follow(self, source: _Source, claim: Claim) -> None:
+        if claim.state is ClaimState.QUEUED:
+            source.is_full = True
+        elif claim.state is ClaimState.LOST:
+            self._sources.pop(source.holder, None)
+            source.cancel_claims()
+        elif claim.state is ClaimState.GRANTED:
+            del source.claims[claim]
+            source.is_full = source.is_full and any(map(_is_queued, source.claims))
+            self._use_slot(source, claim)
+
+    def _use_slot(self, source: _Source, claim: Claim) -> None:
+        if (first := self._pop_waiter()) is None:
+            source.cancel_claims()
+            claim.cancel()
+            return
+        opened, waiter = first
+        try:
+            exchange = claim.open(waiter.address, waiter.head)
+        except ServiceUnreachable as error:
+            opened.set_exception(error)
+            return
+        self._loads[source.holder] += 1
+        exchange.at_end.append(source.ended)
+        opened.set_result(exchange)
+
+    def _pop_waiter(self) -> tuple[asyncio.Future[SlottedExchange], _Waiter] | None:
+        while self._waiters:
+            opened, waiter = self._waiters.popitem(last=False)
+            if not opened.cancelled():
+                return opened, waiter
+        return None
+
+
+def _is_queued(claim: Claim) -> bool:
+    return claim.state is ClaimState.QUEUED

@@ -1,0 +1,134 @@
+"""`restate_node.connect` with a real node, TLS and tokens."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import restate
+
+import restate_node
+from restate_node.application.cluster_dialer import ClusterDialer
+from restate_node.embedding import EmbeddingError
+from restate_node.types.link import SILENT_S_MAX
+from tests.access.guarded_node import ENTRIES, entry, running, token, wait_for_line, write_tokens
+from tests.ports import free_ports
+from tests.process.node_processes import NodeProcess
+from tests.runtime.authority import Authority
+from tests.workers.shop_app import ONE_ATTEMPT, Steps
+
+SHOP = entry("shop", "serve", "invoke", application="shop")
+RENEWED = entry("renewed", "serve", "invoke")
+
+
+@dataclass(frozen=True)
+class Site:
+    node: NodeProcess
+    port: int
+    ca_file: Path
+
+    def connect(self, app: Any, **given: Any) -> Any:
+        usual = {"name": "shop", "version": "v1", "token": token("shop"), "ca_file": self.ca_file}
+        address = given.pop("address", f"https://127.0.0.1:{self.port}")
+        return restate_node.connect(app, address, **usual | given)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    directory, (port,) = tmp_path_factory.mktemp("workers"), free_ports(1)
+    Authority(directory).sign("n1")
+    lines = [
+        write_tokens(directory, (*ENTRIES, SHOP, RENEWED)),
+        f"workers.bind-port = {port}",
+        'workers.tls-mode = "require"',
+        f"tls.cert-file = {json.dumps(str(directory / 'n1.pem'))}",
+        f"tls.key-file = {json.dumps(str(directory / 'n1.key'))}",
+    ]
+    with running(directory, *lines) as node:
+        yield Site(node, port, directory / "ca.pem")
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({"address": "restate:9072"}, "write it as https://restate.internal:9072"),
+        ({"address": []}, "is not the address of a workers' port"),
+        ({"address": "http://me:secret@host:1"}, "must not contain credentials"),
+        ({"name": None}, "add name='shop'"),
+        ({"name": "my shop"}, "is not a name for an application"),
+        ({"token": ""}, "token= has no token"),
+        ({"token": "a", "token_file": "b"}, "not both"),
+        ({"token_file": "missing"}, "cannot be read"),
+        ({"ca_file": __file__}, "give a PEM file"),
+    ],
+)
+def test_bad_arguments(given: dict[str, Any], expected: str) -> None:
+    """Goal: each gets its remedy before any connection. Method: a table."""
+    given = {"address": "https://127.0.0.1:1", "name": "shop"} | given
+    with pytest.raises(EmbeddingError, match=expected):
+        restate_node.connect(Steps().app("x"), **given)
+
+
+@pytest.mark.process
+def test_both_forms_serve_over_tls(site: Site) -> None:
+    """Goal: the plain case, with a dead address in the list. Method: a blocking worker, and a
+    caller with asyncio that sends a large value.
+    """
+    addresses = [f"https://127.0.0.1:{port}" for port in (*free_ports(1), site.port)]
+
+    async def call(text: str) -> str:
+        async with site.connect(None) as node:
+            return await node.request("POST", "/Shop/echo", text)
+
+    with site.connect(Steps().app("worker"), address=addresses) as node:
+        assert node.request("POST", "/Shop/work", ["step", 0]) == "worker"
+        assert asyncio.run(call(large := "x" * 3_000_000)) == large
+    wait_for_line(site.node, "audit", "register_worker", "connect://shop/v1", "who=shop")
+
+
+@pytest.mark.process
+async def test_mistakes_get_one_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: with the remedy. Method: a wrong token, name, authority, scheme and port."""
+    monkeypatch.setattr(ClusterDialer, "first_patience_s", 0)
+    plain = {"ca_file": None}
+    for given, expected in (
+        ({"token": "wrong"}, "the token is not known"),
+        ({"name": "other"}, "serve for the application other"),
+        (plain, "is not trusted"),
+        (plain | {"address": f"http://127.0.0.1:{site.port}"}, "write https://"),
+        (plain | {"address": site.node.ingress}, "workers.bind-port"),
+        ({"address": site.node.ingress.replace("http", "https")}, "does not use TLS"),
+        ({"address": f"https://127.0.0.1:{free_ports(1)[0]}"}, "cannot reach"),
+    ):
+        with pytest.raises(EmbeddingError, match=expected) as caught:
+            await site.connect(Steps().app("x"), **given).__aenter__()
+        assert "\n" not in str(caught.value)
+    wait_for_line(site.node, "request refused", "port=workers", "was revoked")
+
+
+@pytest.mark.process
+@pytest.mark.slow
+async def test_a_blocked_loop_and_a_renewed_token(site: Site, tmp_path: Path) -> None:
+    """Goal: neither ends the link. Method: a handler with one attempt blocks the loop for longer
+    than a worker may be silent, after its first token was renewed and revoked.
+    """
+    blocker = restate.Service("Blocker", invocation_retry_policy=ONE_ATTEMPT)
+
+    @blocker.handler()
+    async def block(ctx: restate.Context) -> str:
+        threading.Event().wait(SILENT_S_MAX + 3)
+        return "done"
+
+    (file := tmp_path / "token").write_text(f"{token('shop')}\n")
+    async with site.connect(restate.app([blocker]), token=None, token_file=file) as node:
+        file.write_text(f"\ufeff{token('renewed')}\r\n")
+        write_tokens(site.node.directory, (*ENTRIES, RENEWED))
+        await asyncio.to_thread(wait_for_line, site.node, "tokens reloaded")
+        assert await node.client.service_call(block, None) == "done"
+    write_tokens(site.node.directory, (*ENTRIES, SHOP, RENEWED))
