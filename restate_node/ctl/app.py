@@ -33,6 +33,7 @@ NOUNS: Final = {
     "replicated-loglet": "Log servers and single loglets",
     "snapshots": "Snapshots of partitions",
     "deployments": "Check new code against open invocations, and move them to it",
+    "workers": "The workers that dial in, and their versions",
     "schedules": "Handlers that the cluster calls at certain times",
     "invocations": "Find calls of handlers, and act on one or on many",
     "storage": "The databases on the disks of the nodes",
@@ -54,6 +55,7 @@ ALIASES: Final = {
     "d": "doctor",
     "r": "replicated-loglet",
     "re": "replicated-loglet",
+    "w": "why",
 }
 
 
