@@ -7,6 +7,16 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, TypeAlias
 
 import aiohttp
+import msgspec
+
+from restate_node.types.execution.selections import (
+    LIST_PATH,
+    SELECTED_MAX,
+    ListRequest,
+    SelectedRow,
+    Selection,
+    Status,
+)
 
 Json: TypeAlias = dict[str, Any]
 
@@ -35,6 +45,11 @@ class AdminClient:
     async def rows(self, query: str) -> list[Json]:
         """The result of an SQL query. A row lacks the columns that are null."""
         return (await self.request("POST", "/query", {"query": query}))["rows"]
+
+    async def invocations(self, status: Status) -> list[SelectedRow]:
+        """Those with this status. The node needs no SQL for it."""
+        wanted = msgspec.to_builtins(ListRequest(Selection(status=status), SELECTED_MAX))
+        return msgspec.convert(await self.request("POST", LIST_PATH, wanted), list[SelectedRow])
 
     async def register(self, uri: str) -> Json:
         """Replace our deployment by the code at this address, and return what was found there."""

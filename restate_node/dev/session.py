@@ -25,18 +25,13 @@ from restate_node.dev.node_setup import NodeSetup
 from restate_node.dev.process_group import process_group
 from restate_node.dev.saves import Saves, forget_compiled
 from restate_node.dev.services import Service
+from restate_node.installation import Extra
 from restate_node.runtime.tasks import task_group
+from restate_node.types.execution.selections import Status
 
 LOOK_S: Final = 0.05
 SILENT_S_MAX: Final = 10.0
 """After this time, the user learns what the session waits for."""
-_FAILING: Final = """
-    select id from sys_invocation
-    where status in ('backing-off', 'paused') and last_failure is not null
-        and coalesce(last_operation, '') <> 'pause'
-        and coalesce(last_attempt_deployment_id, pinned_deployment_id, '{deployment}')
-            = '{deployment}'"""
-"""Without those that were paused on purpose, and those of other deployments."""
 
 
 @dataclass(slots=True)
@@ -64,6 +59,9 @@ class Session:
             )
 
     async def _follow(self, feed: CallFeed) -> None:
+        if (reason := Extra.SQL.why_missing("a line for each call")) is not None:
+            say(reason)
+            return
         await self._wait_for_node()
         await feed.follow()
 
@@ -132,10 +130,18 @@ class Session:
             say(*answer["lines"])
 
     async def _retry(self, deployment: str) -> int:
-        """Start the next attempt of each failing invocation now. Returns their number."""
-        rows = await self.admin.rows(_FAILING.format(deployment=deployment))
-        await self.admin.act("resume", [row["id"] for row in rows])
-        return len(rows)
+        """Start the next attempt of each failing invocation now, unless it was paused on purpose
+        or belongs to another deployment. Returns their number.
+        """
+        failing = {
+            row.id: None
+            for status in (Status.BACKING_OFF, Status.PAUSED)
+            for row in await self.admin.invocations(status)
+            if row.last_failure is not None and row.last_operation != "pause"
+            if (row.last_attempt_deployment_id or row.pinned_deployment_id) in (None, deployment)
+        }
+        await self.admin.act("resume", [*failing])
+        return len(failing)
 
     def _announce(self, services: list[Json], retried: int) -> None:
         """Print how to call the handlers that are new, or take another input."""

@@ -28,6 +28,7 @@ import structlog
 from restate_node.access.audit import Refusals
 from restate_node.cluster.metadata_cache import ForeignCluster
 from restate_node.cluster.metadata_sync import Superseded
+from restate_node.installation import Extra
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.diagnosing.details import read_details
@@ -52,7 +53,6 @@ from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
 from restate_node.protocol.memory_shares import MemoryShares
-from restate_node.roles.admin.sql.engine import has_sql_packages
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.roles.log_server.start import CannotStart
@@ -413,7 +413,7 @@ def _keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: boo
 async def _announce(
     node: Node, addresses: dict[str, ListenAddress], open_ports: Sequence[str]
 ) -> None:
-    if "admin" in addresses and not has_sql_packages():
+    if "admin" in addresses and not Extra.SQL.is_installed:
         logger.info(HOW_TO_INSTALL_SQL)
     ports = {"fabric": node.options, "admin": node.options.admin, "ingress": node.options.ingress}
     shown = {

@@ -70,7 +70,8 @@ ROLES = {
     "POST /ui/api/send": "invoke",
 }
 READING = re.compile(
-    r"GET .*|POST /query|POST /ui/api/(?!send).*|.*/\{action\}|POST .*/serdes/.*|.*/batches/plan"
+    r"GET .*|POST /query|POST /ui/api/(?!send).*|.*/\{action\}|POST .*/serdes/.*"
+    r"|.*/batches/(list|plan)"
 )
 """The only routes for which the role read may be enough."""
 

@@ -21,6 +21,10 @@ _TOO_OLD: Final = (
 )
 
 
+class NodesTooOld(CtlError):
+    """No node relays the admin API."""
+
+
 class _Error(msgspec.Struct):
     message: str
 
@@ -51,7 +55,7 @@ async def call_admin_api(
         )
     except CallsFailed as failed:
         if failed.is_unknown_method:
-            raise CtlError(_TOO_OLD) from None
+            raise NodesTooOld(_TOO_OLD) from None
         raise
     status, answer = pieces[0].status if pieces else 0, b"".join(one.piece for one in pieces)
     try:

@@ -49,6 +49,7 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
     """The admin API of a node that is ready, by default behind the gate of the admin port."""
     ingress = node.options.ingress.advertised_address
     registry = _registry(node)
+    listed = InvocationList(node.parts.calls, node.cache.partition_table)
     return AdminApplication(
         AdminSources(
             about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
@@ -61,8 +62,8 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
             controls=_controls(node),
             schedules=schedule_control(node, node.ports.stream()),
             replays=ReplayRoutes(replay_checks(node), _controls(node)),
-            batches=BatchRoutes(_batches(node), _query_engine(node)),
-            listed=InvocationList(node.parts.calls, node.cache.partition_table),
+            batches=BatchRoutes(_batches(node), _query_engine(node), listed, node.cluster_format),
+            listed=listed,
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),

@@ -1,10 +1,13 @@
-"""Lists the newest invocations that match a filter. It asks the leaders, and needs no SQL."""
+"""Lists the invocations that match a filter. It asks the leaders, and needs no SQL."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Final, Literal, TypeAlias
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -12,6 +15,9 @@ from msgspec.structs import replace
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.partition.stages import STAGES
 from restate_node.runtime.watch import Watch
+from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
+from restate_node.types.execution.selections import FAILURE_CHARACTERS_MAX, Condition, SelectedRow
+from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import Partition, PartitionTable
@@ -31,6 +37,7 @@ ListedStatus: TypeAlias = Literal[
 ]
 """A status of `sys_invocation`, all but `completed`, or one of the two kinds of `completed`."""
 
+PAGE_ROWS_MAX: Final = 256
 _ALL: Final = tuple(sorted({status for facts in STAGES.values() for status in facts.statuses}))
 _GROUPS: Final = {
     None: _ALL,
@@ -61,6 +68,9 @@ class ListedInvocation(msgspec.Struct, frozen=True):
     created_at: datetime
     failure: str | None
     """Why it has failed for good, or why its last attempt has failed."""
+
+
+Listed = TypeVar("Listed", ListedInvocation, SelectedRow)
 
 
 class InvocationFilter(msgspec.Struct, frozen=True):
@@ -99,35 +109,97 @@ class InvocationList:
         """The newest first. Raises Unanswered."""
         found: list[ListedInvocation] = []
         for partition in self.table.value.partitions.values():
-            found = _newest([*found, *await self._of(partition, wanted, limit)], limit)
+            found += await self._of(partition, wanted, limit)
+            found = _in_order(found, Reading.NEWEST_FIRST, limit)
         return found
 
     async def _of(
         self, partition: Partition, wanted: InvocationFilter, limit: int
     ) -> list[ListedInvocation]:
-        """A leader that still builds its index reads by key, and then all pages count."""
-        found: list[ListedInvocation] = []
         request = ReadRows(
             partition.id,
             SYS_INVOCATION.name,
             service=wanted.service,
             key=wanted.key,
-            rows_max=min(limit, 256),
+            rows_max=min(limit, PAGE_ROWS_MAX),
             columns=_COLUMNS,
             reading=Reading.NEWEST_FIRST,
             statuses=wanted.statuses,
             handlers=None if wanted.handler is None else (wanted.handler,),
             has_failed=wanted.has_failed,
         )
+
+        def matching(row: list[Any]) -> ListedInvocation | None:
+            return one if wanted.matches(one := _listed(*row)) else None
+
+        return await self._first(partition.key_range.start, request, matching, limit)
+
+    async def selected(
+        self, condition: Condition, limit: int, reading: Reading
+    ) -> list[SelectedRow]:
+        """The first rows in the order of `reading`. Raises Unanswered."""
+        selection = condition.selection
+        assert not selection.where, "only the engine can evaluate SQL"
+
+        def matching(row: list[Any]) -> SelectedRow | None:
+            return _shortened(one) if condition.holds(one := SelectedRow(*row)) else None
+
+        request = ReadRows(
+            PartitionId(0),
+            SYS_INVOCATION.name,
+            service=selection.service,
+            rows_max=PAGE_ROWS_MAX,
+            columns=SelectedRow.__struct_fields__,
+            reading=reading,
+            statuses=tuple(sorted(condition.statuses)),
+            handlers=None if selection.handler is None else (selection.handler,),
+        )
+        found: list[SelectedRow] = []
+        for id in map(parse_id_text, dict.fromkeys(selection.ids)):
+            by_id = replace(request, invocation=id, reading=Reading.BY_KEY)
+            found += await self._first(partition_key_of_id(id), by_id, matching, 1)
+        for partition in () if selection.ids else self.table.value.partitions.values():
+            found += await self._first(partition.key_range.start, request, matching, limit)
+            found = _in_order(found, reading, limit) if len(found) > limit else found
+        return _in_order(found, reading, limit)
+
+    async def _first(
+        self,
+        key: int,
+        request: ReadRows,
+        matching: Callable[[list[Any]], Listed | None],
+        limit: int,
+    ) -> list[Listed]:
+        """The first matches in the partition of a key. A leader that still builds its index reads
+        by key, and then all pages count.
+        """
+        found: list[Listed] = []
+        order = request.reading
         while True:
-            page = await self.calls.call(partition.key_range.start, lambda _, r=request: r, Rows)
-            rows = page.rows if page.is_narrow else SYS_INVOCATION.narrowed(page.rows, _COLUMNS)
-            found = _newest(
-                [*found, *filter(wanted.matches, (_listed(*row) for row in rows))], limit
+            page = await self.calls.call(key, partial(_addressed, request), Rows)
+            if request.after and page.reading is not request.reading:  # The leader has changed.
+                found, request = [], replace(request, after=b"", reading=Reading.BY_KEY)
+                continue
+            narrowed = partial(SYS_INVOCATION.narrowed, columns=request.columns)
+            found += filter(
+                None, map(matching, page.rows if page.is_narrow else narrowed(page.rows))
             )
-            if page.after is None or (page.reading is Reading.NEWEST_FIRST and len(found) == limit):
-                return found
+            if page.after is None or (page.reading is order and len(found) >= limit):
+                return _in_order(found, order, limit)
+            found = _in_order(found, order, limit) if len(found) > 2 * limit else found
             request = replace(request, after=page.after, reading=page.reading)
+
+
+def _addressed(request: ReadRows, partition: PartitionId) -> ReadRows:
+    return replace(request, partition=partition)
+
+
+def _shortened(row: SelectedRow) -> SelectedRow:
+    final, last = (
+        text and text[:FAILURE_CHARACTERS_MAX]
+        for text in (row.completion_failure, row.last_failure)
+    )
+    return replace(row, completion_failure=final, last_failure=last)
 
 
 def _listed(
@@ -145,5 +217,6 @@ def _listed(
     return ListedInvocation(id, service, handler, key, status, created, failure)
 
 
-def _newest(listed: list[ListedInvocation], limit: int) -> list[ListedInvocation]:
-    return sorted(listed, key=lambda one: (one.created_at, one.id), reverse=True)[:limit]
+def _in_order(listed: list[Listed], reading: Reading, limit: int) -> list[Listed]:
+    is_reversed = reading is Reading.NEWEST_FIRST
+    return sorted(listed, key=attrgetter("created_at", "id"), reverse=is_reversed)[:limit]

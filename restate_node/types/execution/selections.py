@@ -1,21 +1,33 @@
-"""Filters for invocations, and their SQL. The page and `restatectl` select with the same ones.
+"""Filters for invocations, as SQL and as tests of rows. The page and `restatectl` use the same.
 
 Values become SQL literals here. Only `where` is SQL itself.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Final
+from functools import partial, reduce
+from typing import Annotated, Final
 
 import msgspec
 
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import STOP_TEXTS
+from restate_node.types.timestamps import moment_text
 
 FAILURE_SQL: Final = "coalesce(completion_failure, last_failure)"
-FAILED_SQL: Final = "status = 'completed' and completion_result = 'failure'"
+LIST_PATH: Final = "/internal/batches/list"
+SELECTED_MAX: Final = 100_000
+FAILURE_CHARACTERS_MAX: Final = 1000
+"""A list has only the start of a longer failure."""
+TIME_MS_MAX: Final = 7_258_118_400_000
+"""The year 2200. SQL compares times in nanoseconds, which cover only some centuries."""
+_STOP_FAILURES: Final = tuple(f"[409] {text}" for text in STOP_TEXTS)
+_OPEN_STATUSES: Final = frozenset(
+    ("pending", "scheduled", "ready", "running", "backing-off", "suspended", "paused")
+)
 
 
 class Status(StrEnum):
@@ -35,15 +47,22 @@ class Status(StrEnum):
     FAILED = "failed"
     STOPPED = "stopped"
 
-    def condition(self, cluster_format: int) -> str:
-        groups = {
-            Status.UNFINISHED: "status <> 'completed'",
-            Status.RETRYING: "status = 'backing-off'",
-            Status.SUCCEEDED: "status = 'completed' and completion_result = 'success'",
-            Status.FAILED: f"{FAILED_SQL} and not {stopped_sql(cluster_format)}",
-            Status.STOPPED: f"{FAILED_SQL} and {stopped_sql(cluster_format)}",
-        }
-        return groups.get(self) or f"status = {literal(self)}"
+    def condition(self, cluster_format: int) -> Condition:
+        stopped = stopped_sql(cluster_format)
+        is_stopped = partial(_is_stopped, cluster_format)
+        match self:
+            case Status.UNFINISHED:
+                return UNFINISHED
+            case Status.RETRYING:
+                return in_status("backing-off")
+            case Status.SUCCEEDED:
+                return COMPLETED & has("completion_result", "success")
+            case Status.FAILED:
+                return FAILED & Condition(f"not {stopped}", lambda row: not is_stopped(row))
+            case Status.STOPPED:
+                return FAILED & Condition(stopped, is_stopped)
+            case _:
+                return in_status(self)
 
 
 class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -57,26 +76,119 @@ class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     failure: str | None = None
     where: tuple[str, ...] = ()
     """Conditions on the table `sys_invocation`."""
+    created_before_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)] | None = None
 
-    def condition(self, cluster_format: int) -> str:
-        return all_of(self._conditions(cluster_format))
+    def condition(self, cluster_format: int) -> Condition:
+        conditions = [*self._conditions(cluster_format)] or [Condition("true")]
+        return replace(reduce(Condition.__and__, conditions), selection=self)
 
-    def _conditions(self, cluster_format: int) -> Iterator[str]:
-        if self.ids:
-            yield f"id in {literals(self.ids)}"
+    def _conditions(self, cluster_format: int) -> Iterator[Condition]:
+        if ids := frozenset(self.ids):
+            yield Condition(f"id in {literals(self.ids)}", lambda row: row.id in ids)
         for column, value in (
             ("target_service_name", self.service),
             ("target_handler_name", self.handler),
             ("pinned_deployment_id", self.deployment),
         ):
             if value is not None:
-                yield f"{column} = {literal(value)}"
+                yield has(column, value)
         if self.status is not None:
             yield self.status.condition(cluster_format)
-        if self.failure is not None:
-            yield f"strpos({FAILURE_SQL}, {literal(self.failure)}) > 0"
+        if (text := self.failure) is not None:
+            sql = f"strpos({FAILURE_SQL}, {literal(text)}) > 0"
+            yield Condition(sql, lambda row: row.failure is not None and text in row.failure)
+        if (before_ms := self.created_before_ms) is not None:
+            sql = f"created_at < {literal(moment_text(before_ms))}"
+            yield Condition(sql, lambda row: row.created_at < before_ms)
         for condition in self.where:
-            yield f"{condition}\n"  # The line break ends a comment.
+            yield Condition(f"{condition}\n")  # The line break ends a comment.
+
+
+class ListRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Asks `LIST_PATH` for the newest invocations of a selection that has no `where`."""
+
+    selection: Selection
+    limit: Annotated[int, msgspec.Meta(ge=1, le=SELECTED_MAX)]
+
+
+class SelectedRow(msgspec.Struct, frozen=True, gc=False):
+    """The columns of `sys_invocation` that filters test, and that lists show."""
+
+    id: str
+    status: str
+    created_at: int
+    """In milliseconds since 1970."""
+    target: str | None = None
+    target_service_name: str | None = None
+    target_handler_name: str | None = None
+    scope: str | None = None
+    invoked_by_id: str | None = None
+    invoked_as: str | None = None
+    stop_reason: str | None = None
+    restarted_as: str | None = None
+    restarted_from: str | None = None
+    pinned_deployment_id: str | None = None
+    last_attempt_deployment_id: str | None = None
+    last_operation: str | None = None
+    completion_result: str | None = None
+    completion_failure: str | None = None
+    last_failure: str | None = None
+
+    @property
+    def failure(self) -> str | None:
+        """The same as `FAILURE_SQL`."""
+        return self.last_failure if self.completion_failure is None else self.completion_failure
+
+    def state(self, cluster_format: int) -> Status:
+        """The status, with the three kinds of `completed`."""
+        if self.status != Status.COMPLETED:
+            return Status(self.status)
+        if self.completion_result == "success":
+            return Status.SUCCEEDED
+        return Status.STOPPED if _is_stopped(cluster_format, self) else Status.FAILED
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """A condition on invocations in two forms: as SQL, and as `holds` for a node without SQL.
+    Only SQL knows the `where` of a selection.
+    """
+
+    sql: str
+    test: Callable[[SelectedRow], bool] = lambda _: True
+    statuses: frozenset[str] = _OPEN_STATUSES | {"completed"}
+    selection: Selection = field(default_factory=Selection)
+    """What it was made from. With `statuses`, it tells a reader which rows it can skip."""
+
+    def holds(self, row: SelectedRow) -> bool:
+        return row.status in self.statuses and self.test(row)
+
+    def __and__(self, other: Condition) -> Condition:
+        """Both. It keeps the selection on the left."""
+        return Condition(
+            f"({self.sql}) and ({other.sql})",
+            lambda row: self.test(row) and other.test(row),
+            self.statuses & other.statuses,
+            self.selection,
+        )
+
+
+def in_status(*statuses: str) -> Condition:
+    sql = f"in {literals(statuses)}" if statuses[1:] else f"= {literal(statuses[0])}"
+    return Condition(f"status {sql}", statuses=frozenset(map(str, statuses)))
+
+
+def has(column: str, value: str | None) -> Condition:
+    """The column has this value, or is null."""
+    sql = f"{column} is null" if value is None else f"{column} = {literal(value)}"
+    return Condition(sql, lambda row: getattr(row, column) == value)
+
+
+def _is_stopped(cluster_format: int, row: SelectedRow) -> bool:
+    """The same as `stopped_sql`."""
+    if cluster_format < Feature.STOPS.since:
+        return row.completion_failure in _STOP_FAILURES
+    return row.stop_reason is not None and (row.completion_failure or "").startswith("[409]")
 
 
 def stopped_sql(cluster_format: int) -> str:
@@ -84,7 +196,7 @@ def stopped_sql(cluster_format: int) -> str:
     cancellation is a failure. Leaders before format 5 provide only the words of the error.
     """
     if cluster_format < Feature.STOPS.since:
-        return f"completion_failure in {literals(f'[409] {text}' for text in STOP_TEXTS)}"
+        return f"completion_failure in {literals(_STOP_FAILURES)}"
     return "(stop_reason is not null and left(completion_failure, 5) = '[409]')"
 
 
@@ -98,6 +210,6 @@ def literals(texts: Iterable[str]) -> str:
     return f"({', '.join(map(literal, texts))})"
 
 
-def all_of(conditions: Iterable[str]) -> str:
-    """The condition that all of these hold."""
-    return " and ".join(f"({condition})" for condition in conditions) or "true"
+UNFINISHED: Final = Condition("status <> 'completed'", statuses=_OPEN_STATUSES)
+COMPLETED: Final = in_status("completed")
+FAILED: Final = COMPLETED & has("completion_result", "failure")

@@ -14,19 +14,14 @@ from typer import Argument, Option
 from restate_node.ctl.command import Session
 from restate_node.ctl.errors import CallFailed, CtlError, parsing
 from restate_node.ctl.output.render import Report
-from restate_node.ctl.output.times import iso8601
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.types.execution.selections import Selection, Status, literal
+from restate_node.types.execution.selections import TIME_MS_MAX, Selection, Status
 from restate_node.types.moments import parse_moment_ms
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from restate_node.wire.pb.methods import InvocationsSvc
 
 Row: TypeAlias = dict[str, Any]
-
-_SQL_TIME_MS_MAX: Final = 7_258_118_400_000
-"""The year 2200. SQL compares times in nanoseconds, which cover only some centuries."""
-
 
 _STATUS_HELP: Final = f"One of {', '.join(Status)}. Stopped means killed or cancelled."
 _BEFORE_HELP: Final = "Created before this time, such as 2026-12-24T18:00:00Z or '7d ago'."
@@ -54,13 +49,12 @@ class Filter:
         with parsing("invalid invocation id"):
             for text in self.ids or ():
                 parse_id_text(text)
-        where = [] if self.where is None else [self.where]
+        where, before_ms = () if self.where is None else (self.where,), None
         if self.before is not None:
             with parsing("invalid value for --before"):
-                before_ms = min(parse_moment_ms(self.before, now_ms), _SQL_TIME_MS_MAX)
-            where.append(f"created_at < {literal(iso8601(before_ms))}")
+                before_ms = max(0, min(parse_moment_ms(self.before, now_ms), TIME_MS_MAX))
         names = self.service, self.handler, self.deployment
-        return Selection(tuple(self.ids or ()), *names, self.status, self.failure, tuple(where))
+        return Selection(tuple(self.ids or ()), *names, self.status, self.failure, where, before_ms)
 
 
 def filtered(

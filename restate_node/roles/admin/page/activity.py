@@ -93,7 +93,7 @@ class Activity:
         completions = await self._rows(sql)
         stuck = await self._failures("status in ('backing-off', 'paused')")
         failed = await self._failures(
-            f"{Status.FAILED.condition(self._formats())} and completed_at >= '{since}'"
+            f"{Status.FAILED.condition(self._formats()).sql} and completed_at >= '{since}'"
             " and restarted_as is null"
         )
         failures = failure_groups(stuck)

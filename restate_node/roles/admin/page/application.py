@@ -61,7 +61,7 @@ from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 
 _ONLY_READS: Final = re.compile(
-    r"(/v\d)?/(query|internal/batches/plan|internal/services/[^/]+/serdes/.+)"
+    r"(/v\d)?/(query|internal/batches/(list|plan)|internal/services/[^/]+/serdes/.+)"
     r"|/ui/api/(cluster|activity|why|next-runs|login|logout)"
 )
 _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)

@@ -1,5 +1,6 @@
-"""The routes of `rest.batches`, and its selection by SQL.
+"""The routes of `rest.batches`, and its selection: by SQL, or else from the rows of the leaders.
 
+POST /internal/batches/list
 POST /internal/batches/plan
 POST /internal/batches/apply
 GET  /internal/invocations/{id}/restart-preview?from=3
@@ -16,18 +17,23 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from restate_node.cluster.partition_calls import Unanswered
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS, portions
+from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.rest.batches import Batches
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.guard import audit, operator_of
-from restate_node.roles.admin.rest.invocations import last_entry_of
+from restate_node.roles.admin.rest.invocations import last_entry_of, parse_invocation
 from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import QueryError, QueryRefused
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.types.access import AccessRole
 from restate_node.types.execution.batches import APPLY_PATH, PLAN_PATH, BatchPart, BatchRequest
+from restate_node.types.execution.selections import LIST_PATH, Condition, ListRequest, SelectedRow
+from restate_node.types.messages.invocations import Reading
 
 
 class _Selected(msgspec.Struct):
@@ -40,17 +46,31 @@ _row_decoder: Final = msgspec.json.Decoder(ChainRow)
 class BatchRoutes:
     """The handlers."""
 
-    def __init__(self, batches: Batches, engine: QueryEngine) -> None:
+    def __init__(
+        self, batches: Batches, engine: QueryEngine, listed: InvocationList, formats: ClusterFormat
+    ) -> None:
         self._batches = batches
         self._engine = engine
+        self._listed = listed
+        self._formats = formats
 
     def paths(self) -> Sequence[AdminPath]:
         preview = "/internal/invocations/{invocation}/restart-preview"
         return [
+            AdminPath("POST", LIST_PATH, self._list, "List a selection", role=AccessRole.READ),
             AdminPath("POST", PLAN_PATH, self._plan, "Plan a batch", role=AccessRole.READ),
             AdminPath("POST", APPLY_PATH, self._apply, "Apply a batch", role=AccessRole.OPERATE),
             AdminPath("GET", preview, self._preview, "Check a restart", role=AccessRole.READ),
         ]
+
+    async def _list(self, request: Request) -> Response:
+        wanted = await read(request, ListRequest)
+        if wanted.selection.where:
+            raise RequestRefused(400, "this list takes no SQL: send it to /query")
+        for text in wanted.selection.ids:
+            parse_invocation(text)
+        condition = wanted.selection.condition(self._formats())
+        return json_response(200, await self._read(condition, wanted.limit, Reading.NEWEST_FIRST))
 
     async def _plan(self, request: Request) -> Response:
         return json_response(
@@ -68,7 +88,22 @@ class BatchRoutes:
         text, last_entry = request.path_params["invocation"], last_entry_of(request.query_params)
         return json_response(200, {"notes": await self._batches.check_restart(text, last_entry)})
 
-    async def _select(self, condition: str, rows_max: int) -> list[ChainRow]:
+    async def _select(self, condition: Condition, rows_max: int) -> list[ChainRow]:
+        if self._engine.is_installed or condition.selection.where:
+            return await self._query(condition.sql, rows_max)
+        rows: list[ChainRow] = []
+        for some in portions(await self._read(condition, rows_max, Reading.OLDEST_FIRST)):
+            rows += msgspec.convert(some, list[ChainRow], from_attributes=True)
+            await asyncio.sleep(0)
+        return rows
+
+    async def _read(self, condition: Condition, limit: int, reading: Reading) -> list[SelectedRow]:
+        try:
+            return await self._listed.selected(condition, limit, reading)
+        except Unanswered as error:
+            raise RequestRefused(503, f"cannot select the invocations: {error}") from None
+
+    async def _query(self, condition: str, rows_max: int) -> list[ChainRow]:
         code = "left(completion_failure, 5) as completion_failure"
         columns = ", ".join(
             code if name == "completion_failure" else name for name in CHAIN_COLUMNS

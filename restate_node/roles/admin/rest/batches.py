@@ -1,6 +1,6 @@
 """Batches: one action on many invocations, for the page and for `restatectl`.
 
-    plan     select by SQL ─▶ follow the chains ─▶ check each invocation
+    plan     select ─▶ follow the chains ─▶ check each invocation
     apply    act on a part of the plan
 
 `types.execution.batches` has the documents, and `protocol.invocation.chains` decides which
@@ -48,7 +48,17 @@ from restate_node.types.execution.batches import (
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.execution.journal_commands import WorkflowTarget
 from restate_node.types.execution.schema import Schema
-from restate_node.types.execution.selections import FAILED_SQL, Selection, Status, all_of
+from restate_node.types.execution.selections import (
+    COMPLETED,
+    FAILED,
+    SELECTED_MAX,
+    UNFINISHED,
+    Condition,
+    Selection,
+    Status,
+    has,
+    in_status,
+)
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.invocations import (
     Control,
@@ -57,12 +67,11 @@ from restate_node.types.messages.invocations import (
     RestartPreview,
 )
 
-SELECTED_MAX: Final = 100_000
 LISTED_MAX: Final = 10
 NAME_CHARACTERS_MAX: Final = 200
 
-Select = Callable[[str, int], Awaitable[list[ChainRow]]]
-"""The oldest invocations with an SQL condition, up to a number. Raises RequestRefused."""
+Select = Callable[[Condition, int], Awaitable[list[ChainRow]]]
+"""The oldest invocations with a condition, up to a number. Raises RequestRefused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,41 +79,40 @@ class _Rule:
     """What an action needs."""
 
     control: Control
-    needed: str
-    """SQL for the invocations that it can change, and has not changed yet."""
+    needed: Condition
+    """The invocations that it can change, and has not changed yet."""
     otherwise: str
     """Why it skips any other invocation."""
     covered: str = ""
     """What becomes of the matching callees."""
 
 
-_OPEN: Final = "status <> 'completed'"
 _RULES: Final = {
     BatchAction.CANCEL: _Rule(
         Control.CANCEL,
-        f"{_OPEN} and stop_reason is null",
+        UNFINISHED & has("stop_reason", None),
         "has ended, or is being cancelled",
         "left to a cancelled caller, which cancels its calls and may make others to undo its work",
     ),
-    BatchAction.KILL: _Rule(Control.KILL, _OPEN, "has ended", "killed with a caller"),
+    BatchAction.KILL: _Rule(Control.KILL, UNFINISHED, "has ended", "killed with a caller"),
     BatchAction.PAUSE: _Rule(
         Control.PAUSE,
-        "status in ('ready', 'running', 'backing-off', 'suspended')",
+        in_status("ready", "running", "backing-off", "suspended"),
         "is paused, has not begun, or has ended",
     ),
-    BatchAction.RESUME: _Rule(
-        Control.RESUME, "status in ('paused', 'backing-off')", "is not paused"
-    ),
+    BatchAction.RESUME: _Rule(Control.RESUME, in_status("paused", "backing-off"), "is not paused"),
     BatchAction.RESTART: _Rule(
         Control.RESTART_AS_NEW,
-        "status = 'completed' and restarted_as is null",
+        COMPLETED & has("restarted_as", None),
         "has not ended, or has been restarted",
         "left to the restart of a caller",
     ),
-    BatchAction.PURGE: _Rule(Control.PURGE, "status = 'completed'", "has not ended"),
+    BatchAction.PURGE: _Rule(Control.PURGE, COMPLETED, "has not ended"),
 }
-_HANDLED_CALLEES: Final = f"""{FAILED_SQL} and invoked_by_id is not null
-    and (restarted_as is not null or stop_reason is not null)"""
+_HANDLED_CALLEES: Final = FAILED & Condition(
+    "invoked_by_id is not null and (restarted_as is not null or stop_reason is not null)",
+    lambda row: bool(row.invoked_by_id and (row.restarted_as or row.stop_reason)),
+)
 
 
 @dataclass(slots=True)
@@ -142,7 +150,7 @@ class Batches:
         """Select, and make the checks of the action. Changes nothing."""
         self._validate(request)
         selection = request.selection
-        condition = all_of([selection.condition(self._formats()), *_needed(request)])
+        condition = selection.condition(self._formats()) & _needed(request)
         rows = await select(condition, SELECTED_MAX + 1)
         if not rows:
             await self._require_known_names(selection, select)
@@ -348,18 +356,18 @@ class Batches:
         return await self._controls.control(wanted)
 
 
-def _needed(request: BatchRequest) -> list[str]:
+def _needed(request: BatchRequest) -> Condition:
     """Without ids or a status, a batch resumes only paused invocations, and restarts only failed
     ones. That excludes a cancelled one, whatever error it has ended with.
     """
     action, status = request.action, request.selection.status
-    needed = [_RULES[action].needed]
+    needed = _RULES[action].needed
     if request.selection.ids:
         return needed
     if action is BatchAction.RESUME and status is None:
-        needed.append("status = 'paused'")
+        needed &= in_status("paused")
     if action is BatchAction.RESTART and status in (None, Status.FAILED):
-        needed.append(f"{FAILED_SQL} and stop_reason is null")
+        needed &= FAILED & has("stop_reason", None)
     return needed
 
 

@@ -17,9 +17,8 @@ from __future__ import annotations
 import asyncio
 import pickle
 from collections.abc import AsyncGenerator, Sequence
-from importlib.util import find_spec
-from typing import Final
 
+from restate_node.installation import Extra
 from restate_node.roles.admin.sql.errors import NoSqlEngine, TooManyQueries
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.query_child import Query
@@ -30,7 +29,6 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.introspection import SqlTable, by_name
 
-SQL_PACKAGES: Final = ("datafusion", "pyarrow")
 """Large packages that only nodes with the role admin need. An installation may leave them out."""
 
 
@@ -61,11 +59,6 @@ class QueryResources:
         """The error for a query that has waited too long."""
 
 
-def has_sql_packages() -> bool:
-    """Whether the packages for SQL are installed. Does not import them."""
-    return all(find_spec(package) is not None for package in SQL_PACKAGES)
-
-
 class QueryEngine:
     """Queries over the tables of one catalog."""
 
@@ -76,7 +69,7 @@ class QueryEngine:
         resources: QueryResources,
         limits: QueryLimits | None = None,
     ) -> None:
-        self._is_installed = has_sql_packages()
+        self.is_installed = Extra.SQL.is_installed
         self._tables = by_name(tables)
         self._pickled_tables = pickle.dumps(tuple(tables), pickle.HIGHEST_PROTOCOL)
         self._source = source
@@ -92,7 +85,7 @@ class QueryEngine:
         contains the nodes whose rows are not in the answer.
         """
         resources = self._resources
-        if not self._is_installed or resources.processes is None:
+        if not self.is_installed or resources.processes is None:
             raise NoSqlEngine
         query = Query(sql, form, self._pickled_tables, resources.process_bytes_max)
         run = QueryRun(query, self._tables, self._source, self._limits)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.installation import Extra
+
 HOW_TO_INSTALL_SQL: Final = (
-    "SQL is not installed on this node: run pip install 'restate-node[sql]', then start it again"
+    f"SQL is not installed on this node: run {Extra.SQL.command}, then start it again"
 )
 
 

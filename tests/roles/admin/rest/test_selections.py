@@ -1,0 +1,70 @@
+"""A selection means the same as SQL and as a test of rows."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pyarrow
+import pytest
+from datafusion import SessionContext
+from msgspec.structs import asdict
+
+from restate_node.protocol.partition.stages import STAGES
+from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _needed
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.batches import BatchAction, BatchRequest
+from restate_node.types.execution.invocations import STOP_TEXTS
+from restate_node.types.execution.selections import SelectedRow, Selection, Status
+
+OPEN = sorted({one for stage in STAGES.values() for one in stage.statuses} - {"completed"})
+FAILURES = ["[500] it's full", "[409] taken", *(f"[409] {text}" for text in STOP_TEXTS)]
+STANDINGS = [
+    *({"status": one, "last_failure": last} for one in OPEN for last in (None, FAILURES[0])),
+    {"status": "completed", "completion_result": "success"},
+    *(
+        {"status": "completed", "completion_result": "failure", "completion_failure": failure}
+        for failure in FAILURES
+    ),
+]
+PASTS = [
+    {"target_service_name": "A", "target_handler_name": "a"},
+    {"stop_reason": "cancelled", "pinned_deployment_id": "dp_1"},
+    {"restarted_as": "1", "invoked_by_id": "2"},
+    {"stop_reason": "killed", "invoked_by_id": "2"},
+    {"invoked_by_id": "2"},
+]
+ROWS = [
+    SelectedRow(id=str(number), created_at=number, **standing, **past)
+    for number, (standing, past) in enumerate(product(STANDINGS, PASTS))
+]
+SELECTIONS = [
+    Selection(),
+    Selection(ids=("1", "7")),
+    Selection(service="A", handler="a"),
+    Selection(deployment="dp_1"),
+    Selection(failure="it's"),
+    Selection(created_before_ms=9),
+    *(Selection(status=status) for status in Status),
+]
+
+
+@pytest.mark.parametrize("known", [Feature.STOPS.since - 1, Feature.STOPS.since])
+def test_both_forms_select_the_same(known: int) -> None:
+    """Goal: a node without SQL acts on the same invocations. How: DataFusion judges each filter,
+    and what each action needs, on rows of all kinds.
+    """
+    names = SelectedRow.__struct_fields__
+    types = dict.fromkeys(names, pyarrow.string()) | {"created_at": pyarrow.timestamp("ms", "UTC")}
+    engine = SessionContext()
+    table = pyarrow.Table.from_pylist([*map(asdict, ROWS)], pyarrow.schema(types))
+    engine.from_arrow(table, "invocations")
+    conditions = [
+        *(selection.condition(known) for selection in SELECTIONS),
+        *(_needed(BatchRequest(action, Selection())) for action in BatchAction),
+        _HANDLED_CALLEES,
+    ]
+    for condition in conditions:
+        selected = engine.sql(f"select id from invocations where {condition.sql}").to_pydict()["id"]
+        held = [row.id for row in ROWS if condition.holds(row)]
+        assert sorted(selected, key=int) == held != [], condition.sql
+    assert all(row.state(known).condition(known).holds(row) for row in ROWS)
