@@ -16,7 +16,9 @@ COPY pyproject.toml constraints.txt ./
 RUN python3 -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["clouds"], sep="\n")' \
         > requirements.txt \
     && /opt/restate-node/bin/pip install -c constraints.txt -r requirements.txt
-COPY README.md LICENSE ./
+COPY LICENSE ./
+COPY config/description.md ./config/
+COPY docs/*.md ./docs/
 COPY restate_node ./restate_node
 # Descriptions of Amazon's services take 27 MB: keep those that a node asks, for credentials too.
 RUN /opt/restate-node/bin/pip install --no-deps . \

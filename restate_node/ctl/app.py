@@ -44,6 +44,7 @@ NOUNS: Final = {
     "hold": "Stop all handlers and timers, until `release`",
     "release": "Let a cluster on hold run handlers again",
     "tokens": "Tokens for the admin port and the ingress port",
+    "docs": "The manual: a page, or a section",
     "completions": "Shell completion of commands and options",
     "provision": "Turn new nodes into a cluster",
 }
@@ -53,6 +54,8 @@ ALIASES: Final = {
     "ms": "metadata-server",
     # Abbreviations that a release has accepted, and that a later noun shares.
     "d": "doctor",
+    "do": "doctor",
+    "doc": "doctor",
     "r": "replicated-loglet",
     "re": "replicated-loglet",
     "w": "why",

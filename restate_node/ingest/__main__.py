@@ -14,7 +14,6 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, cast
 from urllib.parse import urlsplit
@@ -32,6 +31,7 @@ from restate_node.ingest.credentials import (
 )
 from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
+from restate_node.installation import Extra
 from restate_node.runtime.tasks import task_group
 
 logger = structlog.get_logger(__name__)
@@ -105,8 +105,8 @@ def _settings(arguments: argparse.Namespace) -> ClientSettings:
 
 
 async def _run(arguments: argparse.Namespace) -> None:
-    if find_spec("confluent_kafka") is None:
-        raise CannotIngest("the Kafka client is missing: run pip install 'restate-node[kafka]'")
+    if not Extra.KAFKA.is_installed:
+        raise CannotIngest(f"the Kafka client is missing: run {Extra.KAFKA.command}")
     task = asyncio.current_task()
     assert task is not None, "asyncio.run makes a task"
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)

@@ -90,7 +90,7 @@ def read_marker(
 def _written_by_restate(directory: str) -> MarkerError:
     return MarkerError(
         f"{directory} was written by Restate's own server, and restate-node cannot read its data: "
-        "use an empty base-dir, and move as docs/coming-from-restate.md describes"
+        "use an empty base-dir, and move as `restatectl docs coming-from-restate` describes"
     )
 
 

@@ -192,7 +192,9 @@ def parse_destination(
     prefix = path.strip("/")
     is_key = not prefix or not {"", ".", ".."}.intersection(prefix.split("/"))
     if "@" in bucket or (":" in bucket and "@" in rest):
-        raise ValueError(f"{option}: remove the credentials from the URL: see docs/backup.md")
+        raise ValueError(
+            f"{option}: remove the credentials from the URL: see `restatectl docs backup`"
+        )
     if "?" in text:
         raise ValueError(
             f"{option}: a destination takes no query: remove the credentials or settings from `?` "

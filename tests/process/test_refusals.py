@@ -207,7 +207,7 @@ def test_a_directory_of_restates_own_server(tmp_path: Path, name: str) -> None:
     before = contents(node.data)
     line = refused(node)
     assert str(node.data / "swapped") in line
-    assert "Restate's own server" in line and "docs/coming-from-restate.md" in line
+    assert "Restate's own server" in line and "docs coming-from-restate" in line
     assert contents(node.data) == before
 
 

@@ -232,7 +232,10 @@ def open_ports(situation: Situation) -> Iterator[Finding]:
             f"Ports of {nodes_listed(nodes)} are open to all: any client in the network can use "
             "them.",
             (f"N{node} listens on {', '.join(ports[node])}" for node in nodes),
-            Remedy("Set bind-ip, or protect the ports as docs/security.md says. Then run", WAIT),
+            Remedy(
+                "Set bind-ip, or protect the ports as `restatectl docs security` says. Then run",
+                WAIT,
+            ),
         )
 
 

@@ -1,4 +1,4 @@
-"""The files of the page, as they are in the package: there is no build step.
+"""The files of the page and of the manual, as they are in the package: there is no build step.
 
 A request selects a file from a table, so no path of a client reaches the file system. Browsers
 revalidate each file, so they load a new release at once.
@@ -15,12 +15,15 @@ from typing import Final
 from starlette.responses import Response
 from xxhash import xxh3_64_hexdigest
 
+from restate_node.runtime.manual import page_files
+
 STATIC: Final = Path(__file__).with_name("static")
 MEDIA_TYPES: Final = {
     ".html": "text/html",
     ".css": "text/css",
     ".js": "text/javascript",
     ".svg": "image/svg+xml",
+    ".md": "text/plain",
 }
 _ORIGIN: Final = re.compile(r"https?://[A-Za-z0-9.-]+(:\d+)?(?=/|$)")
 
@@ -57,4 +60,5 @@ def security_policy(peers: Iterable[str]) -> str:
 @cache
 def _paths() -> Mapping[str, Path]:
     paths = (path for path in STATIC.rglob("*") if path.suffix in MEDIA_TYPES)
-    return {path.relative_to(STATIC).as_posix(): path for path in paths}
+    manual = {f"manual/{path.name}": path for path in page_files().values()}
+    return {path.relative_to(STATIC).as_posix(): path for path in paths} | manual

@@ -13,6 +13,7 @@ export const to = (path, parameters = {}) => `#/${path}${search(parameters)}`;
 export const toInvocation = (id) => to(`invocations/${id}`);
 export const toService = (name, handler) => to(`services/${encodeURIComponent(name)}`, { handler });
 export const toSchedule = (name) => to(`schedules/${encodeURIComponent(name)}`);
+export const toManual = (page, section) => to(`manual/${page}`, { section });
 
 export const go = (address) => location.assign(address);
 

@@ -22,6 +22,7 @@ import { clusterView } from "./views/cluster.js";
 import { flowView } from "./views/flow.js";
 import { invocationView } from "./views/invocation.js";
 import { invocationsView } from "./views/invocations.js";
+import { manualIndex, manualView } from "./views/manual.js";
 import { overview } from "./views/overview.js";
 import { registerView } from "./views/register.js";
 import { scheduleView } from "./views/schedule.js";
@@ -42,6 +43,7 @@ const SECTIONS = [
   { path: "flow", label: "Flow control", list: flowView },
   { path: "cluster", label: "Cluster", list: clusterView },
   { path: "sql", label: "SQL", list: sqlView },
+  { path: "manual", label: "Manual", list: manualIndex, one: manualView },
   { path: "check", list: checkView },
   { path: "move", list: moveView },
   { path: "register", list: registerView },

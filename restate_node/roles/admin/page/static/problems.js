@@ -1,8 +1,9 @@
 // Shows the diagnosis of the cluster. The node has judged it, as for `restatectl doctor`.
 
+import { toManual } from "./address.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
-import { muted, notice } from "./widgets.js";
+import { link, muted, notice } from "./widgets.js";
 
 const TONES = { error: "bad", warning: "warn", note: "quiet" };
 const NO_RISK = "None.";
@@ -28,5 +29,6 @@ export const findingNotice = ({ code, severity, summary, evidence, remedy }) =>
         evidence.map((line) => h("li", line)),
       ),
       remedy.risk !== NO_RISK && h("p", h("strong", "Risk of the command: "), remedy.risk),
+      h("p", link(toManual("troubleshooting", code), `${code} in the manual`)),
     ),
   );

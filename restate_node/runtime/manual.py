@@ -1,0 +1,76 @@
+"""Reads the manual that comes with the package, for `restatectl docs` and the web page.
+
+In a clone `restate_node/manual` is a link to `docs`, and a build copies the pages. A *topic* is a
+page (`backup`), one of its sections (`backup/restoring`), or a section that only one page has.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Final, NamedTuple
+
+MANUAL: Final = Path(__file__).parent.with_name("manual")
+SUGGESTIONS_MAX: Final = 5
+_HEADING_OR_CODE: Final = re.compile(r"^ *```.*?^ *```$|^(#+) ([^\n]+)", re.MULTILINE | re.DOTALL)
+_PAGE_LINK: Final = re.compile(r"\]\(([a-z-]+)\.md(?:#([\w-]+))?\)")
+_COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)
+
+
+class UnknownTopic(Exception):
+    """The message names topics that exist."""
+
+
+class Section(NamedTuple):
+    """A heading with all that is below it."""
+
+    title: str
+    text: str
+
+    @property
+    def anchor(self) -> str:
+        """As in links to the section."""
+        return re.sub(r"[^\w -]", "", self.title.lower()).replace(" ", "-")
+
+
+def page_files() -> dict[str, Path]:
+    """By the name of the page."""
+    return {path.stem: path for path in sorted(MANUAL.glob("*.md"))}
+
+
+def sections(text: str) -> Iterator[Section]:
+    """Those of a page. The first one is the whole page."""
+    headings = [found for found in _HEADING_OR_CODE.finditer(text) if found[1]]
+    for number, heading in enumerate(headings, 1):
+        ends = (later.start() for later in headings[number:] if len(later[1]) <= len(heading[1]))
+        yield Section(heading[2], text[heading.start() : next(ends, None)].rstrip())
+
+
+def topics() -> dict[str, Section]:
+    """Each page, and each section as `page/section`."""
+    found: dict[str, Section] = {}
+    for page, path in page_files().items():
+        found[page], *others = sections(path.read_text("utf-8"))
+        for section in others:
+            found.setdefault(f"{page}/{section.anchor}", section)
+    return found
+
+
+def find(wanted: str) -> tuple[str, str]:
+    """A topic's full name and its text, whose links name topics. Also accepts the form of a link,
+    `docs/backup.md#restoring`. Raises UnknownTopic.
+    """
+    known = topics()
+    name = wanted.removeprefix("docs/").replace(".md", "").replace("#", "/")
+    matches = [name] if name in known else [one for one in known if one.endswith(f"/{name}")]
+    if len(matches) != 1:
+        similar = matches or [one for one in known if name in one] or get_close_matches(name, known)
+        problem = "several pages have the section" if matches else "the manual has no topic"
+        remedy = (
+            f"try {', '.join(similar[:SUGGESTIONS_MAX])}" if similar else "name none for a list"
+        )
+        raise UnknownTopic(f"{problem} {wanted!r}: {remedy}")
+    text = _COMMENT.sub("", known[matches[0]].text)
+    return matches[0], _PAGE_LINK.sub(lambda to: f"]({'/'.join(filter(None, to.groups()))})", text)
