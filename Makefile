@@ -3,11 +3,14 @@
 # where Python may not write what it compiles, each start would do that again. Below make, it may.
 unexport PYTHONDONTWRITEBYTECODE
 
-# By default, the first supported Python that was built with PGO: it is faster. Otherwise python3.
-IS_FAST := import ensurepip, sys, restate_node; \
-    assert (3, 11) <= sys.version_info < (3, 15) and restate_node.is_python_optimized()
-PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11 /usr/bin/python3; \
-    do $$python -B -c '$(IS_FAST)' 2> /dev/null && echo $$python && exit; done; echo python3)
+# By default, the first supported Python that was built with PGO: it is faster. Otherwise the first
+# supported one. rocksdict has no wheel for later ones.
+SUPPORTED := >=3.11,<3.15
+IS_SUPPORTED := import ensurepip, sys; assert (3, 11) <= sys.version_info < (3, 15)
+IS_FAST := $(IS_SUPPORTED); import restate_node; assert restate_node.is_python_optimized()
+PYTHON ?= $(shell for check in '$(IS_FAST)' '$(IS_SUPPORTED)'; do \
+    for python in python3 python3.14 python3.13 python3.12 python3.11 /usr/bin/python3; \
+    do $$python -B -c "$$check" 2> /dev/null && echo $$python && exit; done; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 BASE_DIR ?= cluster-data
@@ -20,7 +23,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long sim chaos bench protos config screenshots clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long sim chaos bench protos config screenshots dist audit clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -121,19 +124,34 @@ lock: $(VENV)/installed-dev ## write constraints.txt again; ARGS=--upgrade takes
 screenshots: $(VENV)/installed-dev ## take the pictures of docs/page.md again; needs Chromium
 	$(BIN)/python -m tests.page.screenshots $(ARGS)
 
+# The wheels come from the source archive, which proves that it is complete.
+dist: $(VENV)/installed-dev ## build the source archive and the wheels of both distributions into dist, and check them
+	rm -rf dist build/source && mkdir -p build/source
+	$(BIN)/uv build --quiet --python $(BIN)/python
+	tar -xf dist/*.tar.gz -C build/source --strip-components 1
+	$(BIN)/uv build --quiet --python $(BIN)/python --wheel --out-dir dist build/source/config/slim
+	rm -rf build/source
+	$(BIN)/uv tool run --quiet twine check --strict dist/*
+
+audit: $(VENV)/installed-dev ## look for known vulnerabilities in the versions of constraints.txt
+	$(BIN)/uv tool run --quiet pip-audit --no-deps --disable-pip --requirement constraints.txt
+
 install: $(VENV)/installed ## what a node needs, into .venv
 
 dev: $(VENV)/installed-dev ## what tests need, into .venv
 
 clean: ## forget .venv; data directories stay
-	rm -rf $(VENV) build restate_node.egg-info
+	rm -rf $(VENV) build dist restate_node.egg-info config/slim/build config/slim/*.egg-info
 
+# With a Python that is too new, uv finds or downloads a supported one.
 $(VENV)/created:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	    echo "restate_node needs Python 3.11 or newer: name one, as in make run PYTHON=python3.12" >&2; \
-	    exit 1; }
-	$(PYTHON) -m venv $(VENV)
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { $(NO_PYTHON); }
+	@if $(PYTHON) -c '$(IS_SUPPORTED)' 2> /dev/null; then $(PYTHON) -m venv $(VENV); else \
+	    $(PYTHON) -m venv build/uv && build/uv/bin/pip install --quiet --constraint constraints.txt uv && \
+	    build/uv/bin/uv venv --quiet --seed --no-project --python '$(SUPPORTED)' $(VENV) || { $(NO_PYTHON); }; fi
 	@touch $@
+
+NO_PYTHON = echo "a node needs Python 3.11 to 3.14: install one and name it, as in make run PYTHON=python3.14" >&2; exit 1
 
 $(VENV)/installed: pyproject.toml constraints.txt | $(VENV)/created
 	$(PIP_INSTALL) --editable .

@@ -4,6 +4,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from restate_node.former_paths import FormerPaths
+from restate_node.installation import check_distributions, installed
 
 if TYPE_CHECKING:
     from restate_node.application import connect as connect
@@ -43,4 +44,5 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
         return getattr(application, name)
 
 
+check_distributions(installed())
 sys.meta_path.insert(0, FormerPaths())

@@ -25,6 +25,7 @@ from restate_node.application.node_log import logger
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
 from restate_node.application.sources import Sources
+from restate_node.installation import Extra
 from restate_node.runtime.asgi_calls import why_no_application
 from restate_node.types.embedding import EmbeddedOptions
 from restate_node.types.link import Offer, why_no_name, why_no_version
@@ -61,6 +62,8 @@ def embedded(
     its content as a mapping. `version` names the code, `concurrency` limits the attempts of this
     process, and its running steps get `stop_timeout_s` at its end. Raises EmbeddingError.
     """
+    if (reason := Extra.NODE.why_missing("an embedded node")) is not None:
+        raise EmbeddingError(reason)
     offer = _offer(app, version, concurrency, stop_timeout_s)
     for name, port in (("page", page), ("ingress", ingress)):
         if port is not None and (type(port) is not int or port not in PORTS):

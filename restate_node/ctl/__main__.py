@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 
+from restate_node.installation import Extra
 from restate_node.runtime.terminal import print_any_text
 
 EXIT_FAILED = 1
@@ -18,6 +19,8 @@ def main() -> None:
     """The console script."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its log lines would mix with ours
     print_any_text()
+    if (reason := Extra.NODE.why_missing("restatectl")) is not None:
+        sys.exit(f"Error: {reason}")
     try:
         code = run(sys.argv[1:])
     except KeyboardInterrupt:

@@ -9,6 +9,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from restate_node import RESTATE_VERSION, __version__
+from restate_node.installation import Extra
 from restate_node.node.imports import prepare_imports
 from restate_node.node.reloading.hangups import hold_hangups
 
@@ -27,6 +28,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if sys.platform == "win32":
         return _fail("a node does not run on Windows: use WSL or the container image")
     argv = list(sys.argv[1:] if arguments is None else arguments)
+    if argv[:1] != ["worker"] and (reason := Extra.NODE.why_missing("a node")):
+        return _fail(reason)
     if argv[:1] == ["dev"]:
         from restate_node.dev import command
 

@@ -10,6 +10,7 @@ from typing import Final
 
 import structlog
 
+from restate_node.installation import Extra
 from restate_node.node.log_setup import change_log_filter
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
@@ -61,6 +62,8 @@ def open_tracer(options: NodeOptions) -> Tracer | None:
     try:
         if options.tracing.receiver() is None:
             return None
+        if (reason := Extra.TRACING.why_missing("tracing")) is not None:
+            raise ValueError(reason)
         from restate_node.runtime.real.tracing.tracer import OtlpTracer
 
         return OtlpTracer(options.tracing, f"{options.cluster_name}/{options.node_name}")

@@ -15,6 +15,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from restate_node.installation import Extra
+
 if TYPE_CHECKING:
     from restate_node.testing.applications import Application
     from restate_node.testing.client import Invocation, InvocationStatus
@@ -67,4 +69,6 @@ def __getattr__(name: str) -> Any:
     """Load a name on first use. Names that are not in `_HOMES` are errors."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    if name in _HOMES and (reason := Extra.NODE.why_missing(__name__)) is not None:
+        raise __getattr__("TestingError")(reason)
     return getattr(import_module(f"{__name__}.{_HOMES.get(name, 'errors')}"), name)

@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from restate_node.installation import Extra
+
 if TYPE_CHECKING:
     from restate_node.testing.embedded import Cluster
     from restate_node.testing.pytest_runs import TestRun
@@ -131,6 +133,8 @@ def restate_seed(request: pytest.FixtureRequest) -> int:
 @pytest.fixture
 def restate(request: pytest.FixtureRequest, restate_seed: int) -> Generator[Cluster]:
     """A cluster in this process. See `restate_node.testing`."""
+    if (reason := Extra.NODE.why_missing("the fixture restate")) is not None:
+        pytest.fail(reason, False)
     from restate_node.testing.pytest_runs import begin
 
     if not isinstance(request.node, RestateFunction):

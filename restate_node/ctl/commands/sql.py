@@ -13,6 +13,7 @@ import typer
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.render import Block, Report
+from restate_node.installation import Extra
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from restate_node.wire.pb.methods import ClusterCtrlSvc
@@ -47,7 +48,7 @@ async def sql(
         )
     except ModuleNotFoundError:
         raise CtlError(
-            "the answer cannot be read without pyarrow: run pip install 'restate-node[sql]'"
+            f"the answer cannot be read without pyarrow: run {Extra.SQL.command}"
         ) from None
 
     responses = await session.cluster.collect_from_any(

@@ -13,6 +13,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from restate_node.installation import Extra
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.runtime.watch import Watch
@@ -121,6 +122,6 @@ class ClusterPages:
     async def no_kafka(self, _: Request) -> Response:
         raise RequestRefused(
             501,
-            "a node does not consume Kafka: run pip install 'restate-node[kafka]', then "
+            f"a node does not consume Kafka: run {Extra.KAFKA.command}, then "
             "restate-ingest --brokers HOST:PORT --group GROUP TOPIC=Service/handler",
         )

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 from typing import assert_never
 
+from restate_node.installation import Extra
 from restate_node.runtime.ports import ObjectStore
 from restate_node.runtime.real.objects.checked import CheckedObjects
 from restate_node.runtime.real.objects.file import FileObjects
@@ -27,10 +27,10 @@ def open_url(options: ObjectStoreOptions, rng: Random, url: str) -> tuple[Object
     destination = parse_destination(url, f"{options.TABLE}.destination")
     match destination:
         case BucketDestination(bucket, prefix, "s3"):
+            _require(Extra.S3, "s3")
             return CheckedObjects(S3Objects(bucket, options, rng), prefix), prefix
         case BucketDestination(bucket, prefix, scheme):
-            if find_spec("obstore") is None:
-                raise ValueError(f"{scheme}:// needs an extra: pip install 'restate-node[clouds]'")
+            _require(Extra.CLOUDS, scheme)
             from restate_node.runtime.real.objects.clouds import open_cloud
 
             return CheckedObjects(open_cloud(scheme, bucket, options), prefix), prefix
@@ -38,3 +38,8 @@ def open_url(options: ObjectStoreOptions, rng: Random, url: str) -> tuple[Object
             return FileObjects(Path(directory), options.TABLE), ""
         case _:
             assert_never(destination)
+
+
+def _require(extra: Extra, scheme: str) -> None:
+    if (reason := extra.why_missing(f"{scheme}://")) is not None:
+        raise ValueError(reason)

@@ -24,6 +24,7 @@ from typing import Any, Final, TypeAlias
 
 import zstandard
 
+from restate_node.installation import Extra
 from restate_node.runtime.function_events import (
     BadAnswer,
     FunctionAnswer,
@@ -91,6 +92,8 @@ class LambdaTransport:
         """See the port. Only the response tells whether the function exists."""
         if self._closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
+        if (reason := Extra.S3.why_missing("a node that calls AWS Lambda")) is not None:
+            raise ServiceUnreachable(address, FailureCause.BAD_ADDRESS, reason)
         try:
             target = FunctionTarget(address, parse_function_arn(address.uri))
         except ValueError as error:
