@@ -16,11 +16,50 @@ jobs:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    env:
+      PYTHON: python${{ matrix.python }}
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # tests run earlier releases, which they take from the history
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
       - run: .ci/run
+
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15" # runs workers, while make chooses an older one for the node
+      - run: make dist
+      - run: make test-slow ARGS=tests/promises/test_three_sizes.py
+        env:
+          WORKER_PYTHON: python3.15
+
+  image:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker build -f docker/Dockerfile -t restate-node .
+      - run: docker run --detach --name node restate-node
+      - run: docker exec node restatectl doctor --wait 2m
+      - run: docker exec node restatectl docs install
+
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - run: make audit
 
   test-long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

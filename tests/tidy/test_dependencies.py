@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import tomllib
 from importlib.metadata import packages_distributions
 
+import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from restate_node.installation import Extra
 from tests.tidy.sources import PACKAGE, ROOT, imported, of_package
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
@@ -32,6 +35,25 @@ def test_each_import_is_declared() -> None:
         if declared.isdisjoint(map(canonicalize_name, providers[name]))
     ]
     assert undeclared == []
+
+
+def test_the_extras_of_the_slim_one_repeat_dependencies() -> None:
+    """Goal: both distributions ask for the same versions. How: compare the lines."""
+    assert {*EXTRAS["sql"], *EXTRAS["s3"], *EXTRAS["tracing"]} < {*PROJECT["dependencies"]}
+    assert {extra.name.lower() for extra in Extra} <= EXTRAS.keys()
+
+
+def test_the_description_has_no_relative_link() -> None:
+    """Goal: an index shows no dead link. How: all its links have a host."""
+    targets = re.findall(r'\]\((.+?)\)|src="', (ROOT / PROJECT["readme"]).read_text("utf-8"))
+    assert targets and all(target.startswith("https://") for target in targets)
+
+
+def test_the_workflow_tests_each_python() -> None:
+    """Goal: what the package calls supported is tested. How: classifiers against the matrix."""
+    named = re.findall(r"Python :: (3\.\d+)", str(PROJECT["classifiers"]))
+    workflow = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text("utf-8"))
+    assert workflow["jobs"]["test"]["strategy"]["matrix"]["python"] == named
 
 
 def test_libraries_below_1_0_have_an_upper_bound() -> None:
